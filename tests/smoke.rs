@@ -83,8 +83,8 @@ fn device_fetches_a_file_when_it_is_opened() {
     );
 
     assert!(world.read("opened").expect("the file is read") == opened);
-    assert!(eventually(|| run_on(&world, "status", "opened")["here_bytes"] == 2 * MIB));
-    assert_eq!(run_on(&world, "status", "untouched")["here_bytes"], 0);
+    assert!(eventually(|| run_on(&world, "status", "opened")["local_bytes"] == 2 * MIB));
+    assert_eq!(run_on(&world, "status", "untouched")["local_bytes"], 0);
     world.shut_down(device);
 }
 
@@ -108,7 +108,7 @@ fn fetch_can_be_paused_and_resumed() {
     world.proxy.pause_at(None);
     world.wait_until_idle();
     assert_eq!(fetch_state(&world, "video"), "paused");
-    assert_ne!(run_on(&world, "status", "video")["here_bytes"], 8 * MIB);
+    assert_ne!(run_on(&world, "status", "video")["local_bytes"], 8 * MIB);
 
     run_on(&world, "resume", "video");
     assert!(eventually(|| fetch_state(&world, "video") == "done"), "{}", world.device.log());

@@ -313,7 +313,7 @@ test("a file can be left as a one-time link", async () => {
   await offer(sender, note);
   const isThere = (name) => server.send("HEAD", `/dav/home/${name}`).then(Boolean, () => false);
   await routeFirst(sender, "**/shares", (route) =>
-    route.fulfill({ status: 429, json: { what: "too many" } }),
+    route.fulfill({ status: 429, json: { detail: "too many" } }),
   );
   await button(sender, "Leave it as a link").click();
   await shows(sender, /too many/i);

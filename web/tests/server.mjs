@@ -69,7 +69,7 @@ export async function startServerAt(host, ...options) {
           await server.send("POST", "/api/projects/home/changes", { by, body })
         ).json();
         const rejected = results.find(({ problem }) => problem);
-        if (rejected) throw new Error(rejected.problem.what);
+        if (rejected) throw new Error(rejected.problem.message);
       }
     },
     /** Adds a folder with `count` empty files, whose names `nameAt` returns. */

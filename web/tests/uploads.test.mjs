@@ -200,7 +200,7 @@ test("uploads survive a reload, an expired session and a lost connection", async
   const offsets = page.sent.map((request) => Number(request.headers()["upload-offset"] ?? 0));
   assert.ok(
     offsets.some((offset) => offset > 0),
-    "it goes on where it was",
+    "the upload resumes where it stopped",
   );
   await page.getByRole("button", { name: "Pause" }).click();
   await panel(page).getByText("Paused").waitFor();

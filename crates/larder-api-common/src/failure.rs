@@ -166,7 +166,7 @@ impl Failure {
             status: self.status.as_u16(),
             title: self.status.canonical_reason().unwrap_or_default().to_owned(),
             about: "about:blank".to_owned(),
-            what: self.message,
+            detail: self.message,
             elsewhere: self.is_hosted_elsewhere,
         }
     }

@@ -53,10 +53,10 @@ impl BackupCommand {
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let request = match self {
             Self::Status => BackupRequest::Status,
-            Self::Run => BackupRequest::Send,
+            Self::Run => BackupRequest::Run,
             Self::Verify => BackupRequest::Verify,
             Self::Drill => BackupRequest::Drill,
-            Self::Offload => BackupRequest::Evict,
+            Self::Offload => BackupRequest::Offload,
             Self::Prune { force } => BackupRequest::Prune { force },
             Self::Stop { yes: true } => BackupRequest::Stop,
             Self::Stop { yes: false } => confirm_stop(context).map(|()| BackupRequest::Stop)?,
@@ -124,15 +124,15 @@ pub fn summary(backup: &BackupResponse) -> String {
         // This is an upper bound, because the data directory does not record every small object that was
         // uploaded.
         Role::Unknown => format!("not checked against the bucket yet: up to {unsent} not uploaded"),
-        Role::Owner if backup.late_s <= backup.lag_s => format!("{unsent} waiting to be uploaded"),
-        Role::Owner => format!("{} behind: {unsent} not uploaded", duration(backup.late_s)),
+        Role::Primary if backup.lag_s <= backup.interval_s => format!("{unsent} waiting to be uploaded"),
+        Role::Primary => format!("{} behind: {unsent} not uploaded", duration(backup.lag_s)),
     };
     backup.error.iter().fold(state, |state, error| format!("{state}: {error}"))
 }
 
 /// Summarizes the backup's size and cost in one line.
 pub fn size_and_cost(backup: &BackupResponse) -> String {
-    let stored = size(backup.copied_bytes + backup.kept_bytes);
+    let stored = size(backup.current_bytes + backup.kept_bytes);
     format!("{stored} in the bucket, up to ${:.2} a month", backup.storage_usd + backup.requests_usd)
 }
 
@@ -143,10 +143,10 @@ fn format_status(backup: &BackupResponse) -> String {
     if backup.role == Role::View {
         return fields.to_string();
     }
-    fields.add("Interval", format!("changes are uploaded within {}", duration(backup.lag_s)));
+    fields.add("Interval", format!("changes are uploaded within {}", duration(backup.interval_s)));
     fields.add(
         "Bucket",
-        format!("{}, plus {} for older restore points", size(backup.copied_bytes), size(backup.kept_bytes)),
+        format!("{}, plus {} for older restore points", size(backup.current_bytes), size(backup.kept_bytes)),
     );
     fields.add("Disk", size(backup.local_bytes));
     fields.add_each("Oldest", backup.oldest.as_deref().map(to_local));
@@ -215,10 +215,10 @@ mod tests {
         let healthy = BackupResponse {
             url: "s3://family/larder".into(),
             key_file: "/srv/larder/copy-key".into(),
-            role: Role::Owner,
+            role: Role::Primary,
             is_complete: true,
-            lag_s: 60,
-            copied_bytes: 800 << 30,
+            interval_s: 60,
+            current_bytes: 800 << 30,
             kept_bytes: 9 << 30,
             local_bytes: 200 << 30,
             storage_usd: 18.61,
@@ -237,7 +237,7 @@ mod tests {
         "#]]
         .assert_eq(&format_status(&healthy));
         let error = Some("the store cannot be reached".into());
-        let failing = BackupResponse { late_s: 600, unsent_bytes: 5 << 20, error, ..healthy };
+        let failing = BackupResponse { lag_s: 600, unsent_bytes: 5 << 20, error, ..healthy };
         expect!["10 min 0 s behind: 5.0 MiB not uploaded: the store cannot be reached"]
             .assert_eq(&summary(&failing));
     }

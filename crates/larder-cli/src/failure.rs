@@ -57,11 +57,11 @@ fn text(error: &Error) -> String {
     format!("larder: {}\n{hint}", escape::lines(&message))
 }
 
-/// Returns the fields `kind`, `code`, `what` and, if present, `hint`. See
+/// Returns the fields `kind`, `code`, `message` and, if present, `hint`. See
 /// crates/larder-device-proto/PROTOCOL.md.
 fn error_json(error: &Error) -> Value {
     let mut error_json =
-        json!({ "kind": error.kind().as_str(), "code": error.code(), "what": error.to_string() });
+        json!({ "kind": error.kind().as_str(), "code": error.code(), "message": error.to_string() });
     if let Some(hint) = error.hint() {
         error_json["hint"] = hint.into();
     }
@@ -79,7 +79,7 @@ mod tests {
         let fields = json!({
             "kind": "conflict",
             "code": "conflict",
-            "what": "port \x1b4918 is in use",
+            "message": "port \x1b4918 is in use",
             "hint": "choose another one",
         });
         assert_eq!(error_json(&error), fields);
@@ -87,7 +87,7 @@ mod tests {
         assert_eq!(text(&plain), "larder: /x does not exist\n");
         assert_eq!(
             error_json(&plain),
-            json!({ "kind": "not-found", "code": "not-found", "what": "/x does not exist" })
+            json!({ "kind": "not-found", "code": "not-found", "message": "/x does not exist" })
         );
     }
 }

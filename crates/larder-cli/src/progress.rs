@@ -33,7 +33,7 @@ pub fn show_during<T>(work: impl FnOnce(&(dyn Fn(&TaskProgress) + Sync)) -> T) -
 pub struct Bar(Mutex<Option<ProgressBar>>);
 
 impl Bar {
-    pub fn show(&self, step: &TaskProgress) {
+    pub fn show(&self, progress: &TaskProgress) {
         let mut bar = self.0.lock();
         let bar = bar.get_or_insert_with(|| {
             // indicatif draws on standard error, and only on a terminal.
@@ -42,17 +42,17 @@ impl Bar {
             bar
         });
         let numbers =
-            if step.bytes { "{bytes}/{total_bytes} {bytes_per_sec} {eta}" } else { "{pos}/{len} {eta}" };
-        let template = match step.total {
+            if progress.bytes { "{bytes}/{total_bytes} {bytes_per_sec} {eta}" } else { "{pos}/{len} {eta}" };
+        let template = match progress.total {
             0 => "{spinner} {msg}".to_string(),
             _ => format!("{{msg}} {{wide_bar}} {numbers}"),
         };
         if let Ok(style) = ProgressStyle::with_template(&template) {
             bar.set_style(style);
         }
-        bar.set_message(escape::line(&step.what).into_owned());
-        bar.set_length(step.total);
-        bar.set_position(step.done);
+        bar.set_message(escape::line(&progress.step).into_owned());
+        bar.set_length(progress.total);
+        bar.set_position(progress.done);
     }
 
     /// Hides the bar until the next update.

@@ -18,7 +18,7 @@ use larder_device_proto::{
 };
 use larder_drive::Clock;
 use larder_policy::NetworkMode;
-use larder_rest_proto::{DeviceOrders, DeviceReport};
+use larder_rest_proto::{DeviceCommands, DeviceReport};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -73,7 +73,7 @@ impl HttpOrigin {
     /// # Errors
     /// The errors common to all [`Origin`] calls; `NotFound` if the stream that requested the report has
     /// closed.
-    pub fn report(&self, report: &DeviceReport) -> Result<DeviceOrders> {
+    pub fn report(&self, report: &DeviceReport) -> Result<DeviceCommands> {
         self.connection.call(Method::PUT, "/api/devices/current/report", report)
     }
 

@@ -165,7 +165,7 @@ impl RemoteServer {
             StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => ErrorKind::Unavailable,
             _ => ErrorKind::from_name(&problem.kind).unwrap_or(ErrorKind::Unavailable),
         };
-        let mut error = Error::new(kind, format!("{}: {}", self.base_url, problem.what))
+        let mut error = Error::new(kind, format!("{}: {}", self.base_url, problem.detail))
             .with_code(code.unwrap_or(kind.into()))
             .with_retry_after(retry_after);
         if let Some(params) = problem.params {

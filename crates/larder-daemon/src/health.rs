@@ -104,7 +104,7 @@ impl Health {
             (HealthWarning::NotStored, !drive.unsaved().list().is_empty()),
             (HealthWarning::BackupLate, backup.role != Role::Replaced && !backup.is_healthy()),
             (HealthWarning::LowSpace, available_bytes < MIN_FREE_BYTES || is_full),
-            (HealthWarning::CertificateEnds, expires_soon),
+            (HealthWarning::CertificateExpiring, expires_soon),
             (HealthWarning::FewOpenFiles, open_file_limit() < MIN_OPEN_FILES),
         ];
         let warnings =

@@ -13,7 +13,7 @@ use larder_drive::fetch::{FetchCommand, FileFetch, PauseFlags};
 use larder_drive::{Drive, Fetcher};
 use larder_policy::TransferScope;
 use larder_rest_proto::{
-    DeviceAction, DeviceOrder, DeviceOrders, DeviceReport, MAX_REPORTED_FILES, MAX_REPORTED_TEXT_BYTES,
+    DeviceAction, DeviceCommand, DeviceCommands, DeviceReport, MAX_REPORTED_FILES, MAX_REPORTED_TEXT_BYTES,
     ReportedConflict, ReportedFetch,
 };
 use larder_sync::conflict::{ConflictPaths, Keep};
@@ -53,11 +53,11 @@ fn report_and_execute(opened: &OpenDrive, stream_number: u64) -> Result<()> {
     let Some((sync, fetcher)) = opened.sync().zip(opened.drive.fetcher()) else { return Ok(()) };
     let device = MirroredProject { opened, sync, fetcher };
     for _ in 0..MAX_ROUNDS {
-        let DeviceOrders { orders } = sync.http().report(&device.report(stream_number)?)?;
-        if orders.is_empty() {
+        let DeviceCommands { commands } = sync.http().report(&device.report(stream_number)?)?;
+        if commands.is_empty() {
             break;
         }
-        for command in orders {
+        for command in commands {
             if let Err(error) = device.execute(command) {
                 tracing::warn!(%error, action = ?command.action, "remote command failed");
             }
@@ -98,7 +98,7 @@ impl MirroredProject<'_> {
         })
     }
 
-    fn execute(&self, command: DeviceOrder) -> Result<()> {
+    fn execute(&self, command: DeviceCommand) -> Result<()> {
         let file = command.file.map(NodeId);
         let path = || file.map_or_else(|| Ok(DrivePath::default()), |file| self.opened.drive.path_of(file));
         let resolve = |keep| conflicts::resolve(self.opened, &path()?, keep).map(drop);

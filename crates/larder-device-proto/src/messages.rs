@@ -199,7 +199,7 @@ pub struct WireProblem {
     #[serde(default, rename = "type")]
     pub about: String,
     /// A human-readable message.
-    pub what: String,
+    pub detail: String,
     /// True if the error concerns content stored on another machine, so the server itself is still available.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub elsewhere: bool,

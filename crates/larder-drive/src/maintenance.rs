@@ -26,7 +26,7 @@ const PROGRESS_STEP_BYTES: u64 = 16 << 20;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct TaskProgress {
     /// The name of the current step.
-    pub what: String,
+    pub step: String,
     /// Amount done.
     pub done: u64,
     /// Total amount; 0 if unknown.
@@ -119,7 +119,7 @@ impl PacedJob<'_> {
             self.reported_bytes = self.done_bytes;
             let done = self.done_bytes;
             let total = self.total_bytes.max(self.done_bytes);
-            (self.progress)(TaskProgress { what: self.label.into(), done, total, bytes: true });
+            (self.progress)(TaskProgress { step: self.label.into(), done, total, bytes: true });
         }
         if let Some(rate) = self.rate {
             let due = Duration::from_secs_f64(self.done_bytes as f64 / rate.bytes_per_s() as f64);
@@ -141,7 +141,7 @@ impl Maintenance {
         rate: Option<Rate>,
         progress: &'a dyn Fn(TaskProgress),
     ) -> Result<PacedJob<'a>> {
-        progress(TaskProgress { what: label.into(), ..TaskProgress::default() });
+        progress(TaskProgress { step: label.into(), ..TaskProgress::default() });
         let total_bytes = self.store.stats()?.log_bytes;
         let started = self.now();
         Ok(PacedJob {
@@ -194,8 +194,8 @@ impl Maintenance {
             );
         }
         if garbage.shortfall_bytes > 0 {
-            let lacking_bytes = garbage.shortfall_bytes;
-            tracing::warn!(lacking_bytes, "disk full; segments not compacted");
+            let shortfall_bytes = garbage.shortfall_bytes;
+            tracing::warn!(shortfall_bytes, "disk full; segments not compacted");
         }
         let freed_bytes = stats_before.log_bytes.saturating_sub(self.store.stats()?.log_bytes);
         Ok(GcReport { purged, garbage, freed_bytes })
@@ -280,7 +280,7 @@ impl Maintenance {
     /// index.
     pub fn rebuild(&self, accept_loss: bool, progress: &dyn Fn(TaskProgress)) -> Result<RebuildReport> {
         let _guard = self.lock.acquire();
-        progress(TaskProgress { what: "Rebuilding the index".into(), ..TaskProgress::default() });
+        progress(TaskProgress { step: "Rebuilding the index".into(), ..TaskProgress::default() });
         let started = self.now();
         if accept_loss { self.store.rebuild_accepting_loss() } else { self.store.rebuild() }?;
         let recounted = self.recount()?;

@@ -54,7 +54,6 @@ pub(crate) struct JobState {
     /// The HTTP status that the request would have returned. Null until the job has finished.
     status: Option<u16>,
     /// The body that the request would have returned: either the result or a problem.
-    #[serde(rename = "answer")]
     response: Option<Value>,
 }
 

@@ -156,7 +156,7 @@ fn responses(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
     let mut by_status = json!({
         status.to_string(): success,
         "default": {
-            "description": "A problem. `kind` is for applications, and `what` is for people",
+            "description": "A problem. `kind` is for applications, and `detail` is for people",
             "content": { "application/problem+json": problem },
         },
     });
@@ -182,7 +182,7 @@ fn problem() -> Value {
     let kinds = format!("One of `{kinds}`. Later versions may add others");
     json!({
         "type": "object",
-        "required": ["type", "title", "status", "kind", "code", "what"],
+        "required": ["type", "title", "status", "kind", "code", "detail"],
         "properties": {
             "type": { "type": "string" },
             "title": { "type": "string", "description": "The name of the HTTP status" },
@@ -198,7 +198,7 @@ fn problem() -> Value {
                     "max": { "type": "integer" },
                 },
             },
-            "what": { "type": "string", "description": "What went wrong" },
+            "detail": { "type": "string", "description": "What went wrong" },
             "hint": { "type": "string", "description": "What to do" },
         },
     })

@@ -161,7 +161,7 @@ fn warning() -> ObjectBuilder {
         "not_stored",
         "backup_late",
         "low_space",
-        "certificate_ends",
+        "certificate_expiring",
         "few_open_files",
     ])
 }
@@ -182,7 +182,7 @@ mod tests {
             NotStored,
             BackupLate,
             LowSpace,
-            CertificateEnds,
+            CertificateExpiring,
             FewOpenFiles,
         ];
         assert_eq!(serde_json::json!(warning().build())["enum"], serde_json::json!(all));

@@ -119,19 +119,19 @@ pub struct PinningDevice {
 
 /// The locks that were released.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub struct EndedLocks {
+pub struct ReleasedLocks {
     /// The released locks, limited to about the first 2,000, or fewer if their paths are long.
-    pub locks: Vec<EndedLock>,
+    pub locks: Vec<ReleasedLock>,
 }
 
 /// A lock that was released.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub struct EndedLock {
+pub struct ReleasedLock {
     /// The user who held the lock.
     pub user: String,
     /// When the lock would have expired.
     #[schema(format = DateTime)]
-    pub until: String,
+    pub expires: String,
     /// The path of the file or folder that was locked.
     pub path: String,
 }

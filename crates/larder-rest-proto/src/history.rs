@@ -135,7 +135,7 @@ pub struct RestoreProblem {
     #[schema(required = true)]
     pub code: String,
     /// Why the restore failed.
-    pub what: String,
+    pub message: String,
 }
 
 /// The result of deleting restored files again.

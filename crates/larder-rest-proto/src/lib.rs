@@ -79,7 +79,7 @@ mod tests {
         assert_eq!((schedule.schedule_type, schedule.resolve_conflicts), (ScheduleType::Daily, None));
         let token = json!({
             "id": "1", "name": "a", "user": "ann", "kind": "watch", "scopes": "list", "project": null,
-            "made": "2027-01-01T00:00:00Z", "expires": null, "last_used": null,
+            "created_at": "2027-01-01T00:00:00Z", "expires": null, "last_used": null,
         });
         let token: TokenEntry = serde_json::from_value(token).expect("the app password is valid");
         assert_eq!(token.kind, TokenKind::App);
@@ -93,8 +93,8 @@ mod tests {
         let transfer = json!({ "status": "failed", "error_code": "eaten" });
         let transfer: RoomTransfer = serde_json::from_value(transfer).expect("the transfer is valid");
         assert_eq!((transfer.status, transfer.error_code), (RoomStatus::Failed, None));
-        let orders = json!({ "orders": [{ "action": "restart" }, { "action": "pause" }] });
-        let DeviceOrders { orders } = serde_json::from_value(orders).expect("the commands are valid");
-        assert_eq!(orders, [DeviceOrder { action: DeviceAction::Pause, file: None }]);
+        let commands = json!({ "commands": [{ "action": "restart" }, { "action": "pause" }] });
+        let DeviceCommands { commands } = serde_json::from_value(commands).expect("the commands are valid");
+        assert_eq!(commands, [DeviceCommand { action: DeviceAction::Pause, file: None }]);
     }
 }

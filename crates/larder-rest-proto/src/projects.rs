@@ -131,7 +131,7 @@ pub struct Invite {
     pub by: String,
     /// When the invitation was created.
     #[schema(format = DateTime)]
-    pub made: String,
+    pub created_at: String,
     /// When the invitation expires.
     #[schema(format = DateTime)]
     pub expires: String,

@@ -91,7 +91,7 @@ pub enum DeviceAction {
 
 /// A command for a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct DeviceOrder {
+pub struct DeviceCommand {
     /// The action to perform.
     pub action: DeviceAction,
     /// The file ID, or null for the whole project.
@@ -100,14 +100,14 @@ pub struct DeviceOrder {
 
 /// The response to a report. If it contains commands, the device executes them and then reports again.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub struct DeviceOrders {
+pub struct DeviceCommands {
     /// The commands, oldest first. Each command is delivered only once.
-    #[serde(deserialize_with = "known_orders")]
-    pub orders: Vec<DeviceOrder>,
+    #[serde(deserialize_with = "known_commands")]
+    pub commands: Vec<DeviceCommand>,
 }
 
 /// Deserializes a list of commands, skipping any that this release does not understand.
-fn known_orders<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<DeviceOrder>, D::Error> {
+fn known_commands<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<DeviceCommand>, D::Error> {
     let all = Vec::<Value>::deserialize(deserializer)?;
     Ok(all.into_iter().filter_map(|order| serde_json::from_value(order).ok()).collect())
 }

@@ -241,7 +241,7 @@ pub struct RoomTransfer {
     #[schema(value_type = Option<String>)]
     pub error_code: Option<ErrorCode>,
     /// True if the transfer only stopped because it timed out. It resumes when the sender repeats the offer.
-    pub lapsed: bool,
+    pub timed_out: bool,
     /// The disconnected participant that the transfer is waiting for.
     pub waiting_for: Option<String>,
     /// True once the receiver has accepted the offer.

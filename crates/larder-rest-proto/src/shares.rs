@@ -48,7 +48,7 @@ pub struct Share {
     pub by: String,
     /// When the link was created.
     #[schema(format = DateTime)]
-    pub made: String,
+    pub created_at: String,
     /// When the link expires. If null, the link is valid until it is removed.
     #[schema(format = DateTime)]
     pub expires: Option<String>,

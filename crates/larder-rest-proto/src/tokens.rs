@@ -49,7 +49,7 @@ pub struct TokenEntry {
     pub project: Option<String>,
     /// When the token was created.
     #[schema(format = DateTime)]
-    pub made: String,
+    pub created_at: String,
     /// When the token expires. If null, the token is valid until it is revoked.
     #[schema(format = DateTime)]
     pub expires: Option<String>,

@@ -115,13 +115,13 @@ pub struct UserChange {
     /// If true, revokes all of the user's devices, app passwords and passkeys, and unlinks their identity
     /// provider accounts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub end_tokens: bool,
+    pub revoke_tokens: bool,
     /// If true, removes the user's authenticator app, so that they can log in after losing it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub end_totp: bool,
+    pub remove_totp: bool,
     /// If true, removes the user's passkeys, so that password logins no longer require one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub end_passkeys: bool,
+    pub remove_passkeys: bool,
     /// If set, the update is rejected unless the user is at this version.
     pub if_version: Option<u64>,
 }

@@ -267,7 +267,7 @@ impl Transfer {
             eta_seconds: (speed > 0).then(|| (file_size - done).div_ceil(speed)),
             error,
             error_code,
-            lapsed: self.has_timed_out(),
+            timed_out: self.has_timed_out(),
             waiting_for,
             verified: matches!(self.state, State::Completed { verified: true }),
             ..self.entry.clone()

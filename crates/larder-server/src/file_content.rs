@@ -95,7 +95,7 @@ fn problem(response: Response) -> Response {
         status: parts.status.as_u16(),
         title: parts.status.canonical_reason().unwrap_or_default().to_owned(),
         about: "about:blank".to_owned(),
-        what: reason.unwrap_or(message).to_owned(),
+        detail: reason.unwrap_or(message).to_owned(),
         elsewhere: false,
     };
     let text = serde_json::to_vec(&problem).expect("plain values serialize to JSON");

@@ -130,7 +130,7 @@ impl ApiResponse {
     /// Returns the response for wrong credentials. It uses 403, because a 401 would make the browser show its
     /// own password prompt.
     fn rejected(message: &str) -> Self {
-        Self { status: StatusCode::FORBIDDEN, body: json!({ "what": message }), session_secret: None }
+        Self { status: StatusCode::FORBIDDEN, body: json!({ "detail": message }), session_secret: None }
     }
 
     /// Returns a field, escaped for a page.
@@ -151,7 +151,7 @@ impl ApiResponse {
 /// Renders an invitation and its forms, with the error from a failed attempt to accept it, if any.
 fn render(invitation: &ApiResponse, rejection: Option<&ApiResponse>) -> Response {
     let problem =
-        |response: &ApiResponse| format!("<p role=\"alert\">Error: {}</p>\n", response.text("what"));
+        |response: &ApiResponse| format!("<p role=\"alert\">Error: {}</p>\n", response.text("detail"));
     if invitation.status != StatusCode::OK {
         let already_joined_hint = "<p>If you have already joined, <a href=\"../\">open the files</a>.</p>\n";
         return page(

@@ -79,7 +79,6 @@ pub struct FreeReport {
     /// Files skipped because a rule pins them to this device.
     pub pinned_files: u64,
     /// Files skipped because they have unsent changes.
-    #[serde(rename = "not_sent_files")]
     pub unsent_files: u64,
     /// Files skipped because they are open for writing.
     pub open_files: u64,

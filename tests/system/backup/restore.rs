@@ -118,7 +118,7 @@ fn point_in_time_view_does_not_modify_the_backup() {
     assert_eq!(backup_env(&[]).run(&early, TIMEOUT_SECS).code(), 1);
 
     put(&mut server.client(), "letter", b"third");
-    assert_eq!(backup(&home, "run")["role"], "owner");
+    assert_eq!(backup(&home, "run")["role"], "primary");
     server.stop();
 
     // Turn the point-in-time view into an independent drive.
@@ -128,7 +128,7 @@ fn point_in_time_view_does_not_modify_the_backup() {
         past_env.command(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--backup", &new_url, "--json"]);
     let independent = LineProcess::start(&mut start);
     independent.line(TIMEOUT_SECS);
-    assert_eq!(backup(&past_env, "run")["role"], "owner");
+    assert_eq!(backup(&past_env, "run")["role"], "primary");
     let restored = backup_env(&["--restore-from", &new_url]);
     assert_eq!(get(&mut restored.start().client(), "letter"), b"first");
 }
@@ -188,7 +188,7 @@ fn drill_detects_corruption_in_the_bucket() {
         || home.json(&["admin", "schedule", "list", "--of-server"], TIMEOUT_SECS)[0]["last_result"].clone();
     home.run(&run, TIMEOUT_SECS).ok();
     assert!(eventually(|| last_result()["success"] == true), "{}", last_result());
-    assert_eq!(backup(&home, "run")["role"], "owner");
+    assert_eq!(backup(&home, "run")["role"], "primary");
 
     let size = |name: &String| objects.body(name).map_or(0, |body| body.len() as u64);
     let largest = objects.names("").into_iter().max_by_key(size).expect("there are objects");

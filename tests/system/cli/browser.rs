@@ -84,7 +84,7 @@ fn rejected_api_requests_get_problem_details() {
         assert_eq!(response.header("content-type"), Some("application/problem+json"), "{status}");
         let problem = response.json();
         assert_eq!((&problem["status"], &problem["kind"]), (&status.into(), &kind.into()));
-        assert!(problem["what"].as_str().is_some_and(|text| text.contains(expected_text)), "{problem}");
+        assert!(problem["detail"].as_str().is_some_and(|text| text.contains(expected_text)), "{problem}");
     }
     assert!(server.stop().success());
 }

@@ -334,7 +334,7 @@ fn logout_revokes_access_unless_a_folder_is_in_use() {
     let listed = || env.json(&["access", "list"], 60).as_array().map(Vec::len);
     assert_eq!(listed(), Some(1));
     let logout = device.json(&["logout", &url], 60);
-    assert!(logout["trouble"].is_null(), "{logout}");
+    assert!(logout["error"].is_null(), "{logout}");
     assert_eq!(listed(), Some(0));
     let again = device.run(&["logout", &url], 60);
     assert!(again.code() == 1 && again.stderr.contains("not logged in"), "{again}");
@@ -342,7 +342,7 @@ fn logout_revokes_access_unless_a_folder_is_in_use() {
     device.log_in(server.address());
     assert!(server.stop().success());
     let logout = device.json(&["logout", &url], 60);
-    assert!(logout["trouble"].is_string(), "{logout}");
+    assert!(logout["error"].is_string(), "{logout}");
     assert_eq!(device.run(&["logout", &url], 60).code(), 1, "the token is gone");
 }
 

@@ -111,7 +111,7 @@ fn metrics_are_accurate_and_documented() {
         let series = format!("larder_server_call_duration_seconds_count{{call=\"{call}\"}}");
         assert!(delta(&series) >= 1.0, "{series}");
     }
-    assert!(delta("larder_mount_errors_total{op=\"getxattr\",kind=\"refused\"}") >= 1.0);
+    assert!(delta("larder_mount_errors_total{op=\"getxattr\",kind=\"rejected\"}") >= 1.0);
     assert!(delta("larder_fetched_bytes_total") >= (3 * MIB) as f64);
     assert!(delta("larder_chunk_cache_misses_total") >= 1.0);
     assert!(delta("larder_pushed_bytes_total") >= 4.0);
@@ -129,7 +129,7 @@ fn metrics_are_accurate_and_documented() {
     let server = env.start();
     let tls_and_backup_metrics =
         Exposition::parse(&env.run(&["admin", "stats", "--metrics"], 60).ok().stdout);
-    assert!(tls_and_backup_metrics.value("larder_certificate_end_timestamp_seconds") > 2e9);
+    assert!(tls_and_backup_metrics.value("larder_certificate_expiry_timestamp_seconds") > 2e9);
     assert!(server.stop().success());
 
     let all = [&device_after, &server_after, &tls_and_backup_metrics]

@@ -59,7 +59,7 @@ fn connections_leave_file_descriptors_for_commands() {
     let ready: serde_json::Value = serde_json::from_str(&server.line(60)).expect("the text is valid JSON");
     let url = ready["url"].as_str().expect("there is a URL");
     let address =
-        url.split('/').nth(2).and_then(|address| address.parse().ok()).expect("the response has a Location");
+        url.split('/').nth(2).and_then(|address| address.parse().ok()).expect("the URL has an address");
     let limits =
         std::fs::read_to_string(format!("/proc/{}/limits", server.id())).expect("the limits are read");
     let files = limits.lines().find(|line| line.starts_with("Max open files")).expect("the limit is listed");

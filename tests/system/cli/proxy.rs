@@ -123,7 +123,7 @@ fn server_works_under_a_proxy_path_prefix() {
         let page = send("GET", "/", &[]).text();
         assert!(page.contains("src=\"/drive/assets/"), "{page}");
         let flow = send("POST", "/index.php/login/v2", &[]).json();
-        let login = flow["login"].as_str().expect("the response has a Location");
+        let login = flow["login"].as_str().expect("the response has a login URL");
         assert!(login.starts_with("https://drive.example/drive/index.php/login/v2/flow/"), "{login}");
         let tus = [("Tus-Resumable", "1.0.0"), ("Upload-Length", "3"), ("Upload-Metadata", "filename Yw==")];
         for (folder, upload) in [

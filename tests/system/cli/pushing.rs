@@ -89,7 +89,7 @@ fn device_commits_survive_a_killed_server() {
         (0, 1),
         "the server reports chunks of a page that it does not have"
     );
-    assert_eq!(ann.missing(&ids).expect("the index responds"), ids);
+    assert_eq!(ann.missing(&ids).expect("the server responds"), ids);
     for batch in all_chunks.chunks(50) {
         ann.upload(batch).expect("the chunks are stored");
     }

@@ -106,7 +106,7 @@ fn errors_are_json_for_scripts() {
         assert!(failed.code() == code && failed.stdout.is_empty(), "{failed}");
         let error: serde_json::Value = serde_json::from_str(&failed.stderr).expect("the text is valid JSON");
         assert_eq!(error["kind"], kind, "{error}");
-        assert!(error["what"].as_str().is_some_and(|text| text.contains(expected_text)), "{error}");
+        assert!(error["message"].as_str().is_some_and(|text| text.contains(expected_text)), "{error}");
     }
 }
 
@@ -234,10 +234,10 @@ fn doctor_finds_an_unusable_directory() {
     let healthy = env.run(&["doctor", "--json"], 60);
     let findings: serde_json::Value = serde_json::from_str(&healthy.stdout).expect("the text is valid JSON");
     let finding = |name: &str| {
-        findings.as_array().expect("there is a list").iter().find(|f| f["about"] == name).cloned()
+        findings.as_array().expect("there is a list").iter().find(|f| f["check"] == name).cloned()
     };
-    assert_eq!(finding("data").expect("the finding is listed")["well"], true);
-    assert_eq!(finding("server").expect("the finding is listed")["what"], "not running");
+    assert_eq!(finding("data").expect("the finding is listed")["ok"], true);
+    assert_eq!(finding("server").expect("the finding is listed")["message"], "not running");
 
     let file = env.path("file");
     std::fs::write(&file, "in the way").expect("the file is written");

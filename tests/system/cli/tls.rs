@@ -34,7 +34,10 @@ fn self_signed_server_is_trusted_by_its_fingerprint() {
         let server = env.start();
         let status = env.json(&["status"], 60);
         fingerprints.push(status["fingerprint"].as_str().expect("there is a fingerprint").to_owned());
-        assert!(status["certificate_end"].is_null(), "the certificate effectively never expires: {status}");
+        assert!(
+            status["certificate_expires"].is_null(),
+            "the certificate effectively never expires: {status}"
+        );
         let url = format!("https://{}", server.address());
         let log_in = |fingerprint: &str| {
             let login = ["login", &url, "--user", "admin", "--password-stdin", "--fingerprint", fingerprint];

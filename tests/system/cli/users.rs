@@ -103,7 +103,7 @@ fn users_can_change_their_own_passwords() {
     assert_eq!(set(first, r#"{"password":"another password"}"#).status, 401, "the old password still works");
     assert_eq!(status(&server, "vic", "my own password", "PUT"), 403, "a viewer can write");
     assert_eq!(device_status(), 200);
-    assert_eq!(set("my own password", r#"{"password":"the last one","end_devices":true}"#).status, 200);
+    assert_eq!(set("my own password", r#"{"password":"the last one","revoke_devices":true}"#).status, 200);
     assert_eq!(device_status(), 401);
     let is_limited = |n: u32| set(&format!("guess {n}"), r#"{"password":"a thief's choice"}"#).status == 429;
     assert!((0..20).any(is_limited), "passwords can be guessed");

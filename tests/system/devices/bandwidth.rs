@@ -266,7 +266,7 @@ fn a_metered_device_fetches_only_what_is_read() {
     assert!(eventually(|| world.read("news").is_ok_and(|bytes| bytes == b"arrive")));
     let push_status = || run_json(&world, "push", "", &[]);
     assert!(
-        eventually(|| push_status()["trouble"].as_str().is_some_and(|reason| reason.contains("metered"))),
+        eventually(|| push_status()["error"].as_str().is_some_and(|reason| reason.contains("metered"))),
         "{}",
         push_status()
     );

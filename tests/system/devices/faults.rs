@@ -64,7 +64,7 @@ fn device_respects_retry_after() {
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), ["big"]);
     let (busy, requests) = fake_server(|peer| {
-        let body = r#"{"kind":"unavailable","what":"too many requests"}"#;
+        let body = r#"{"kind":"unavailable","detail":"too many requests"}"#;
         let head = "HTTP/1.1 429 Slower\r\nRetry-After: 2\r\nContent-Type: application/problem+json";
         write!(peer, "{head}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len())
     });
@@ -130,8 +130,8 @@ fn first_mount_accepts_changes_once_it_is_granted_ids() {
     }
     // The device reports the reason, and does not consider the server unreachable.
     let status = || world.device.json(&["status"], 30);
-    assert!(eventually(|| status()["refuses_changes"].is_string()), "{}", status());
-    assert_eq!(status()["limits"]["server_trouble"], Value::Null);
+    assert!(eventually(|| status()["write_error"].is_string()), "{}", status());
+    assert_eq!(status()["limits"]["server_error"], Value::Null);
     assert!(!world.device.log().contains("mount request failed"), "{}", world.device.log());
     world.put("later", b"from the server");
     assert!(eventually(|| names(&world.device.mount_point()) == ["later", "old"]), "{}", world.device.log());
@@ -190,7 +190,7 @@ fn revoked_token_suggests_a_login_and_loses_nothing() {
     let file = world.file("big").display().to_string();
     // Slow enough that the fetch is still running when the token is revoked.
     world.device.run(&["fetch", &file, "--limit", "1MiB/s"], 30).ok();
-    assert!(eventually(|| status(&world, "big")["here_bytes"]
+    assert!(eventually(|| status(&world, "big")["local_bytes"]
         .as_u64()
         .is_some_and(|local_bytes| local_bytes > 0)));
     let id =
@@ -198,14 +198,14 @@ fn revoked_token_suggests_a_login_and_loses_nothing() {
     world.server_env.run(&["access", "remove", &id], 30).ok();
     let fetch = || status(&world, "big")["fetches"][0].clone();
     assert!(eventually(|| fetch()["state"] == "failed"), "{}", fetch());
-    assert!(fetch()["why"].as_str().is_some_and(|reason| reason.contains("larder login")), "{}", fetch());
+    assert!(fetch()["reason"].as_str().is_some_and(|reason| reason.contains("larder login")), "{}", fetch());
     assert_eq!(errno(world.read("big")), Some(Errno::ACCESS.raw_os_error()));
     fs::write(world.file("written"), b"kept").expect("the file is written");
-    let trouble = || world.device.json(&["push", &file], 30)["trouble"].clone();
+    let error = || world.device.json(&["push", &file], 30)["error"].clone();
     assert!(
-        eventually(|| trouble().as_str().is_some_and(|reason| reason.contains("larder login"))),
+        eventually(|| error().as_str().is_some_and(|reason| reason.contains("larder login"))),
         "{}",
-        trouble()
+        error()
     );
     device.stop();
     world.device.log_in(world.proxy.address());
@@ -226,7 +226,7 @@ fn suspended_device_resumes_after_the_server_disconnects() {
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), ["big", "other"]);
     world.device.run(&["fetch", &world.file("other").display().to_string(), "--limit", "4MiB/s"], 30).ok();
-    let local_bytes = || status(&world, "other")["here_bytes"].as_u64().unwrap_or_default();
+    let local_bytes = || status(&world, "other")["local_bytes"].as_u64().unwrap_or_default();
     assert!(eventually(|| local_bytes() > 0));
     std::thread::scope(|scope| {
         let file = world.file("big");
@@ -289,14 +289,14 @@ fn new_certificate_is_rejected_until_the_next_login() {
     // With a new certificate, this looks like a different server. The device must not send anything to it.
     make_certificate(&cert, &key);
     signal(server.id(), libc::SIGHUP);
-    let trouble = || device.json(&["push", &file.display().to_string()], 30)["trouble"].to_string();
+    let error = || device.json(&["push", &file.display().to_string()], 30)["error"].to_string();
     let is_rejected = || {
         proxy.redirect(None);
         proxy.redirect(Some(server.address()));
         fs::write(&file, "changed").expect("the file is written");
-        trouble().contains("certificate is not trusted")
+        error().contains("certificate is not trusted")
     };
-    assert!(eventually(is_rejected), "{}", trouble());
+    assert!(eventually(is_rejected), "{}", error());
     // A new login takes effect in the running mount.
     log_in();
     device.run(&["push", &file.display().to_string(), "--wait"], 60).ok();

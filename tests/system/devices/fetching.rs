@@ -13,8 +13,8 @@ use std::fs;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// Allowance for bytes that are transferred twice. It is larger than the chunks of one request plus those of
-/// all concurrent requests.
+/// Allowance for bytes that are transferred twice. It is larger than the chunks of one request plus the
+/// chunks of all concurrent requests.
 const SLACK_BYTES: u64 = 16 * MIB;
 
 /// Minimum time that a read waits on a device with the short read deadline.
@@ -121,7 +121,7 @@ fn canceled_fetch_is_completed_by_the_next_one() {
     );
     assert_cached(&world, "big", &big);
     let third_fetch = run_json(&world, &["fetch"], "big");
-    assert_eq!((&third_fetch["files"], &third_fetch["here_files"]), (&0.into(), &1.into()));
+    assert_eq!((&third_fetch["files"], &third_fetch["local_files"]), (&0.into(), &1.into()));
     world.shut_down(device);
 }
 
@@ -234,7 +234,7 @@ fn status_reports_all_fields_of_a_fetch() {
     let (_, device) = fetch_halfway(&world, 16 * MIB);
     let status = run_json(&world, &["status"], "big");
     assert!(
-        status["here_ranges"].as_u64().is_some() && status["here_percent"].as_u64().is_some(),
+        status["local_ranges"].as_u64().is_some() && status["local_percent"].as_u64().is_some(),
         "{status}"
     );
     let file = &status["fetches"][0];
@@ -255,6 +255,7 @@ fn status_reports_all_fields_of_a_fetch() {
             "percentage_complete",
             "pinned",
             "priority",
+            "reason",
             "size_bytes",
             "size_human",
             "slices_received",
@@ -265,8 +266,7 @@ fn status_reports_all_fields_of_a_fetch() {
             "total_bytes",
             "total_chunks",
             "total_slices",
-            "ttl_s",
-            "why"
+            "ttl_s"
         ]
     );
     assert_eq!(
@@ -323,7 +323,7 @@ fn stalled_fetch_fails_after_its_ttl() {
     assert!(paused.code() == 0 || paused.stderr.contains("nothing is being fetched"), "{paused}");
     for (name, why) in [("file", "no progress for 1 s"), ("paused", "no progress for 1.5 s")] {
         wait_for_state(&world, name, "failed");
-        assert_eq!(fetch(&world, name)["why"], why);
+        assert_eq!(fetch(&world, name)["reason"], why);
     }
     world.proxy.redirect(Some(world.server().address()));
     world.shut_down(device);

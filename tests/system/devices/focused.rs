@@ -234,7 +234,7 @@ fn canceled_focused_sync_keeps_partial_data() {
     let second_fetch = pair.run(&["fetch", "--ttl", "1s"], "film");
     assert!(second_fetch["missing_bytes"].as_u64() <= Some(33 * MIB - kept), "{second_fetch} after {kept}");
     assert_eq!(
-        pair.wait_for_progress("film", |progress| progress["state"] == "failed")["why"],
+        pair.wait_for_progress("film", |progress| progress["state"] == "failed")["reason"],
         "no progress for 1 s"
     );
     pair.serving.run(&["resume", "--up"], TIMEOUT_S).ok();

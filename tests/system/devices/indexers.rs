@@ -73,7 +73,7 @@ fn indexers_read_cached_files_and_fail_fast_for_others() {
     cat(&world, "updatedb", "far").ok();
     let recorded_causes = causes(&world, "far");
     assert_eq!(
-        (recorded_causes.len(), &recorded_causes[0]["process"], &recorded_causes[0]["why"]),
+        (recorded_causes.len(), &recorded_causes[0]["process"], &recorded_causes[0]["reason"]),
         (1, &"reader".into(), &"read".into())
     );
     let bytes = recorded_causes[0]["bytes"].as_u64().expect("the value is a number");
@@ -110,7 +110,7 @@ fn xattrs_show_whether_and_why_a_file_is_pinned() {
     let pin_xattrs = |file: &str| (xattr(file, "user.larder.pinned"), xattr(file, "user.larder.why"));
     assert_eq!(pin_xattrs("kept/one"), ("yes".into(), "rule 1: pin /kept".into()));
     assert_eq!(pin_xattrs("other"), ("no".into(), "no rule: fetched on demand".into()));
-    let is_fetched = || causes(&world, "kept").first().is_some_and(|cause| cause["why"] == "pinned");
+    let is_fetched = || causes(&world, "kept").first().is_some_and(|cause| cause["reason"] == "pinned");
     assert!(support::eventually(is_fetched), "{:?}", causes(&world, "kept"));
     world.shut_down(device);
 }

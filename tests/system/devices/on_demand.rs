@@ -39,7 +39,7 @@ fn lists_all_files_but_fetches_only_what_is_read() {
     assert!(transferred < 4 * MIB, "{transferred} bytes for one MiB");
 
     let state = || world.device.json(&["status", &world.file("big").display().to_string()], 30);
-    let cached_bytes = state()["here_bytes"].as_u64().expect("the value is a number");
+    let cached_bytes = state()["local_bytes"].as_u64().expect("the value is a number");
     assert!(
         (MIB..4 * MIB).contains(&cached_bytes) && state()["state"] == "Partly on this device",
         "{}",
@@ -102,7 +102,7 @@ fn reading_the_start_of_a_100_gb_file_fetches_little() {
     let transferred = world.wait_until_idle() - before;
     assert!(transferred < 6 * MIB, "{transferred} bytes for the start and the end");
     let state = world.device.json(&["status", &world.file("huge").display().to_string()], 30);
-    let cached_bytes = state["here_bytes"].as_u64().expect("the value is a number");
+    let cached_bytes = state["local_bytes"].as_u64().expect("the value is a number");
     assert!((MIB..size / 2).contains(&cached_bytes), "{state}");
     world.shut_down(device);
 }

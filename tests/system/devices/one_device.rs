@@ -37,7 +37,7 @@ fn assert_converged(world: &World, device: &Device) {
     };
     let copies: Vec<&PathBuf> = local_tree.keys().filter(is_copy).collect();
     assert!(copies.is_empty(), "conflict copies without another writer: {copies:?}\n{}", device.env.log());
-    assert_eq!(device.push_status()["refused"], 0, "{}", device.env.log());
+    assert_eq!(device.push_status()["rejected"], 0, "{}", device.env.log());
     let mount = device.env.mount_point().display().to_string();
     assert_eq!(device.env.json(&["conflicts", &mount], 30), serde_json::json!([]));
     // With `default_permissions`, the mount shows the stored file owners.

@@ -134,7 +134,7 @@ fn freeing_space_keeps_pinned_and_unsent_files() {
     world.read("other").expect("the file is read");
     let explanation = run_json(&world, "admin why", "other");
     assert_eq!(
-        (&explanation["rule"], &explanation["free_would_give_bytes"]),
+        (&explanation["rule"], &explanation["freeable_bytes"]),
         (&Value::Null, &MIB.into()),
         "{explanation}"
     );
@@ -142,7 +142,7 @@ fn freeing_space_keeps_pinned_and_unsent_files() {
     world.proxy.drop_requests_to(Some("/commits"));
     fs::write(world.file("mine"), world.random_bytes(MIB)).expect("the file is written");
     let freed = run_json(&world, "free", "");
-    assert_eq!((&freed["freed_bytes"], &freed["not_sent_files"]), (&MIB.into(), &1.into()), "{freed}");
+    assert_eq!((&freed["freed_bytes"], &freed["unsent_files"]), (&MIB.into(), &1.into()), "{freed}");
     assert_eq!(freed["pinned_files"], 4, "{freed}");
     assert_eq!(
         (missing_bytes(&world, "other"), missing_bytes(&world, "mine"), missing_bytes(&world, "kept")),

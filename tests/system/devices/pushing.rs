@@ -239,7 +239,7 @@ fn nothing_is_sent_while_uploads_are_paused() {
     let before = world.proxy.bytes_to_server();
     let body = world.random_bytes(8 * MIB);
     device.write("file", &body);
-    assert!(eventually(|| device.push_status()["trouble"]
+    assert!(eventually(|| device.push_status()["error"]
         .as_str()
         .is_some_and(|reason| reason.contains("--up"))));
     let sent = world.proxy.bytes_to_server() - before;
@@ -278,7 +278,7 @@ fn rapidly_changing_folder_converges() {
     assert_eq!(tree(&one.env.mount_point()).keys().collect::<Vec<_>>(), expected.keys().collect::<Vec<_>>());
     assert!(eventually(|| tree(&two.env.mount_point()) == tree(&one.env.mount_point())));
     let mount = one.env.mount_point().display().to_string();
-    assert_eq!(one.env.json(&["push", &mount], 30)["refused"], 0, "a conflict without another writer");
+    assert_eq!(one.env.json(&["push", &mount], 30)["rejected"], 0, "a conflict without another writer");
     world.shut_down(vec![one, two]);
 }
 

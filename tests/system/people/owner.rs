@@ -272,11 +272,11 @@ fn owner_sends_nothing_while_the_rate_limit_is_zero() {
     clock.set(3 * DAY_SECS);
     assert!(eventually(|| !is_online()), "the pause does not begin again");
     fs::write(sharing.folder.join("later"), "kept here").expect("the file is written");
-    let not_sent = || sharing.owner.json(&["status"], 60)["not_sent"].clone();
-    assert!(eventually(|| not_sent()["trouble"].to_string().contains("larder limit")), "{}", not_sent());
+    let unsent = || sharing.owner.json(&["status"], 60)["unsent"].clone();
+    assert!(eventually(|| unsent()["error"].to_string().contains("larder limit")), "{}", unsent());
     assert!(!sharing.has_file("/dav/home/shared/later"));
     clock.set(0);
-    assert!(eventually(|| sharing.read("/dav/home/shared/later") == b"kept here"), "{}", not_sent());
+    assert!(eventually(|| sharing.read("/dav/home/shared/later") == b"kept here"), "{}", unsent());
 }
 
 #[test]

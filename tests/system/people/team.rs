@@ -330,7 +330,7 @@ fn device_does_not_upload_a_large_file_over_quota() {
 
     let mount_point = point.display().to_string();
     let state = || device.json(&["push", &mount_point], TIMEOUT_S);
-    let is_rejected = || state()["trouble"].as_str().is_some_and(|reason| reason.contains("has no space"));
+    let is_rejected = || state()["error"].as_str().is_some_and(|reason| reason.contains("has no space"));
     assert!(eventually(is_rejected), "{}", state());
     assert_eq!(state()["sent_bytes"], 0);
     fs::remove_file(point.join("film")).expect("the file is removed");

@@ -74,7 +74,7 @@ fn a_command_does_the_same_locally_and_remotely() {
         let error: Value = serde_json::from_str(&output.stderr).expect("the text is valid JSON");
         assert_eq!(error["kind"], "denied", "{output}");
         assert!(
-            error["what"].as_str().is_some_and(|what| what.ends_with("`home` cannot be deleted")),
+            error["message"].as_str().is_some_and(|text| text.ends_with("`home` cannot be deleted")),
             "{output}"
         );
     }
@@ -162,7 +162,7 @@ fn app_passwords_work_with_the_api() {
 /// Blanks the fields that differ between two runs of the same command: ids, secrets, timestamps, and the user
 /// that a local command acts as. Null fields stay null.
 fn comparable(mut created: Value) -> Value {
-    for field in ["id", "token", "link", "generated_password", "by", "made", "expires"] {
+    for field in ["id", "token", "link", "generated_password", "by", "created_at", "expires"] {
         if let Some(value) = created.get_mut(field) {
             // For a link, keep the second-to-last path segment, which identifies the kind of link.
             let part = value.as_str().map(|text| text.rsplit('/').nth(1).unwrap_or_default().to_owned());

@@ -26,7 +26,7 @@ fn names_that_differ_only_in_case_are_both_kept() {
     remote_paths
         .iter()
         .for_each(|path| drop(client.ok("PUT", &format!("{DAV}/{path}"), &[], path.as_bytes())));
-    let names = device.sync(&[])["second_names"].clone();
+    let names = device.sync(&[])["aliases"].clone();
     assert_eq!(names, json!({ "a.txt": "a (name conflict).txt", "notes": "notes (name conflict)" }));
     assert_eq!(local_paths.map(|path| device.read(path)), remote_paths);
     assert_eq!(device.run(&[]).ok().stdout, "Nothing to do\n");
@@ -55,7 +55,7 @@ fn name_altered_by_the_disk_maps_to_the_same_file() {
     let path = format!("{DAV}/etc...");
     client.ok("PUT", &path, &[], b"there");
     // The disk strips the trailing dots, so the file gets an alias.
-    assert_eq!(device.sync(&[])["second_names"], json!({ "etc...": "etc" }));
+    assert_eq!(device.sync(&[])["aliases"], json!({ "etc...": "etc" }));
     assert_eq!(device.read("etc"), "there");
     assert_eq!(device.run(&[]).ok().stdout, "Nothing to do\n");
     device.write("etc", "here");

@@ -103,7 +103,7 @@ export function ResetPasswordDialog(props: DialogProps & { user: User }) {
 
   async function reset(field: (name: string) => string) {
     const password = generatePassword();
-    await changeUser(props.user, { password, end_tokens: field("devices") === "on" });
+    await changeUser(props.user, { password, revoke_tokens: field("devices") === "on" });
     setGenerated(password);
     props.onChanged();
   }

@@ -94,8 +94,8 @@ function commandsFor(user: User, onChanged: () => void): Command[] {
   const allCommands: (Command | false)[] = [
     { name: texts().quota, icon: "jar", run: open(QuotaDialog) },
     { name: texts().password, icon: "lock", run: open(ResetPasswordDialog) },
-    user.totp && { name: texts().noCode, icon: "phone", run: change({ end_totp: true }) },
-    user.passkeys > 0 && { name: texts().noPasskeys, icon: "lock", run: change({ end_passkeys: true }) },
+    user.totp && { name: texts().noCode, icon: "phone", run: change({ remove_totp: true }) },
+    user.passkeys > 0 && { name: texts().noPasskeys, icon: "lock", run: change({ remove_passkeys: true }) },
     {
       name: isAdmin ? texts().makeUser : texts().makeAdmin,
       icon: "people",

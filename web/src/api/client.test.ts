@@ -30,7 +30,7 @@ test("after a 401, the request is repeated once the user has logged in", async (
 });
 
 test("a request with its own credentials throws the 401 instead", async () => {
-  fetch.mockResolvedValueOnce(Response.json({ what: "wrong password" }, { status: 401 }));
+  fetch.mockResolvedValueOnce(Response.json({ detail: "wrong password" }, { status: 401 }));
   const login = api.post("/api/auth/login", { body: { user: "ann", password: "x" }, skipLoginPrompt: true });
   await expect(login).rejects.toMatchObject({ status: 401, message: "wrong password" });
   expect(promptLogin).not.toHaveBeenCalled();

@@ -176,6 +176,6 @@ function encodeSegment(name: string): string {
 async function readProblem(response: Response): Promise<Problem> {
   const body = await response.json().catch(() => ({}));
   const requestId = response.headers.get("x-request-id") ?? undefined;
-  const message = body.what ?? response.statusText;
+  const message = body.detail ?? response.statusText;
   return new Problem(response.status, body.code ?? "internal", message, body.hint, requestId);
 }

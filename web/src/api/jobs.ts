@@ -28,7 +28,7 @@ export async function waitForJob(job: Job): Promise<unknown> {
   refreshNow();
   // Discard the job, because the server would otherwise keep its result for a minute.
   api.delete("/api/jobs/{id}", { params }).catch(() => {});
-  if (job.status < 400) return job.answer;
-  const { code, what, hint } = job.answer as Schemas["Problem"];
-  throw new Problem(job.status, code, what, hint);
+  if (job.status < 400) return job.response;
+  const { code, detail, hint } = job.response as Schemas["Problem"];
+  throw new Problem(job.status, code, detail, hint);
 }

@@ -204,7 +204,7 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
-    "/api/auth/passkey-need": {
+    "/api/auth/passkey-requirement": {
         parameters: {
             query?: never;
             header?: never;
@@ -216,7 +216,7 @@ export interface paths {
          * Sets whether password logins also require a passkey.
          * @description Any user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are rejected.
          */
-        put: operations["put_api_auth_passkey_need"];
+        put: operations["put_api_auth_passkey_requirement"];
         post?: never;
         delete?: never;
         options?: never;
@@ -532,7 +532,7 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
-    "/api/devices/{id}/orders": {
+    "/api/devices/{id}/commands": {
         parameters: {
             query?: never;
             header?: never;
@@ -545,7 +545,7 @@ export interface paths {
          * Tells one of the caller's online devices to pause, resume, free space or resolve a conflict.
          * @description Any user. To make changes, an app password needs the `admin` scope.
          */
-        post: operations["post_api_devices_id_orders"];
+        post: operations["post_api_devices_id_commands"];
         delete?: never;
         options?: never;
         head?: never;
@@ -2811,7 +2811,7 @@ export interface components {
              * Format: date-time
              * @description When the device was registered.
              */
-            made: string;
+            created_at: string;
             name: string;
             /** @description True while the device is connected and following a project's changes. */
             online: boolean;
@@ -2827,7 +2827,7 @@ export interface components {
          */
         DeviceAction: "pause" | "resume" | "cancel" | "free" | "keep_local" | "keep_server" | "keep_both";
         /** @description A command for a device. */
-        DeviceOrder: {
+        DeviceCommand: {
             /** @description The action to perform. */
             action: components["schemas"]["DeviceAction"];
             /**
@@ -2837,9 +2837,9 @@ export interface components {
             file?: number | null;
         };
         /** @description The response to a report. If it contains commands, the device executes them and then reports again. */
-        DeviceOrders: {
+        DeviceCommands: {
             /** @description The commands, oldest first. Each command is delivered only once. */
-            orders: components["schemas"]["DeviceOrder"][];
+            commands: components["schemas"]["DeviceCommand"][];
         };
         /** @description The status of a device in one project. */
         DeviceReport: {
@@ -2929,21 +2929,21 @@ export interface components {
             schedule: components["schemas"]["ScheduleEntry"];
         };
         /** @description A lock that was released. */
-        EndedLock: {
+        ReleasedLock: {
             /** @description The path of the file or folder that was locked. */
             path: string;
             /**
              * Format: date-time
              * @description When the lock would have expired.
              */
-            until: string;
+            expires: string;
             /** @description The user who held the lock. */
             user: string;
         };
         /** @description The locks that were released. */
-        EndedLocks: {
+        ReleasedLocks: {
             /** @description The released locks, limited to about the first 2,000, or fewer if their paths are long. */
-            locks: components["schemas"]["EndedLock"][];
+            locks: components["schemas"]["ReleasedLock"][];
         };
         /** @description The result of a path lookup. */
         EntriesFound: {
@@ -3161,7 +3161,7 @@ export interface components {
             /** @description The machine-readable error kind, such as `conflict`. */
             kind: string;
             /** @description The human-readable message. */
-            what: string;
+            message: string;
         };
         /** @description The progress of a file transfer, using the field names of earlier APIs. */
         FileProgress: {
@@ -3371,7 +3371,7 @@ export interface components {
              * Format: date-time
              * @description When the invitation was created.
              */
-            made: string;
+            created_at: string;
             /** @enum {string} */
             role: "owner" | "editor" | "viewer";
             /**
@@ -3383,7 +3383,7 @@ export interface components {
         /** @description The progress of a background job. */
         JobState: {
             /** @description The body that the request would have returned: either the result or a problem. */
-            answer?: unknown;
+            response?: unknown;
             /** @description True if the job was canceled, or its user has lost access. The job then stops soon. */
             cancelled: boolean;
             /**
@@ -3445,7 +3445,7 @@ export interface components {
              * Format: date-time
              * @description When the identity was linked.
              */
-            made: string;
+            created_at: string;
         };
         /** @description The result of a successful login. The response sets a cookie with the session's secret. */
         LoggedIn: {
@@ -3664,7 +3664,7 @@ export interface components {
             user: string;
         };
         /** @description A command for a device. */
-        NewOrder: {
+        NewDeviceCommand: {
             action: components["schemas"]["DeviceAction"];
             /** @description The ID of a fetch or conflict in `project`, as reported by the device. */
             file?: string | null;
@@ -3924,7 +3924,7 @@ export interface components {
             /** @description The current password. Required when using a session. */
             current_password?: string | null;
             /** @description Whether to also remove all devices, app passwords, passkeys and linked OpenID identities. */
-            end_devices?: boolean;
+            revoke_devices?: boolean;
             /** @description The new password: 8 to 1,024 bytes. */
             password: string;
         };
@@ -3955,7 +3955,7 @@ export interface components {
              * Format: date-time
              * @description When the passkey was added.
              */
-            made: string;
+            created_at: string;
             /** @description The name that the user gave the passkey. */
             name: string;
             /** @description The only origin (scheme, host and port) at which the passkey works. */
@@ -3970,7 +3970,7 @@ export interface components {
             signature: string;
         };
         /** @description Whether a password login also requires a passkey. */
-        PasskeyNeed: {
+        PasskeyRequirement: {
             /** @description A two-factor code or passkey signature, if the user's login requires one. */
             current_code?: string | null;
             /** @description The current password. Required when using a session. */
@@ -4053,7 +4053,7 @@ export interface components {
             title: string;
             type: string;
             /** @description What went wrong */
-            what: string;
+            detail: string;
         };
         /** @description A project. */
         Project: {
@@ -4283,7 +4283,7 @@ export interface components {
             /** @description The path before deletion. */
             path: string;
             /** @description Why the restore failed. */
-            what: string;
+            message: string;
         };
         /** @description A file or folder that was restored. */
         RestoredFile: {
@@ -4564,7 +4564,7 @@ export interface components {
              * @description True if the transfer only stopped because it timed out. It resumes when the sender repeats the offer.
              * @default false
              */
-            lapsed?: boolean;
+            timed_out?: boolean;
             /** @default null */
             mime_type?: string | null;
             /**
@@ -4795,7 +4795,7 @@ export interface components {
             used: number;
             version: string;
             /** @description Problems that need an admin's attention, most urgent first. Empty if all is well. */
-            warnings: ("replaced" | "past_view" | "missing_segments" | "damaged_files" | "incomplete_scrub" | "not_stored" | "backup_late" | "low_space" | "certificate_ends" | "few_open_files")[];
+            warnings: ("replaced" | "past_view" | "missing_segments" | "damaged_files" | "incomplete_scrub" | "not_stored" | "backup_late" | "low_space" | "certificate_expiring" | "few_open_files")[];
         };
         /** @description A browser session in which the user is logged in. */
         SessionEntry: {
@@ -4813,7 +4813,7 @@ export interface components {
              * Format: date-time
              * @description When the user logged in.
              */
-            made: string;
+            created_at: string;
         };
         /** @description A share link. */
         Share: {
@@ -4855,7 +4855,7 @@ export interface components {
              * Format: date-time
              * @description When the link was created.
              */
-            made: string;
+            created_at: string;
             /**
              * Format: u-int64
              * @description How many times the link has been opened.
@@ -4963,7 +4963,7 @@ export interface components {
              * Format: date-time
              * @description When the token was created.
              */
-            made: string;
+            created_at: string;
             /** @description The name that the user chose. */
             name: string;
             /** @description The ID of the project that the token is restricted to, or null for all of the user's projects. */
@@ -5201,14 +5201,14 @@ export interface components {
             /** @description The email address. Null removes it. */
             email?: string | null;
             /** @description If true, removes the user's passkeys, so that password logins no longer require one. */
-            end_passkeys?: boolean;
+            remove_passkeys?: boolean;
             /**
              * @description If true, revokes all of the user's devices, app passwords and passkeys, and unlinks their identity
              *     provider accounts.
              */
-            end_tokens?: boolean;
+            revoke_tokens?: boolean;
             /** @description If true, removes the user's authenticator app, so that they can log in after losing it. */
-            end_totp?: boolean;
+            remove_totp?: boolean;
             /**
              * Format: u-int64
              * @description If set, the update is rejected unless the user is at this version.
@@ -5301,7 +5301,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5330,7 +5330,7 @@ export interface operations {
                     "application/json": components["schemas"]["PasskeyChallenge"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5368,7 +5368,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5401,7 +5401,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5430,7 +5430,7 @@ export interface operations {
                     "application/json": components["schemas"]["CreatedLoginLink"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5461,7 +5461,7 @@ export interface operations {
                     "application/json": components["schemas"]["LoginLinkEntry"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5494,7 +5494,7 @@ export interface operations {
                     "application/json": components["schemas"]["LoggedIn"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5527,7 +5527,7 @@ export interface operations {
                     "application/json": components["schemas"]["LoggedIn"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5560,7 +5560,7 @@ export interface operations {
                     "application/json": components["schemas"]["LoggedIn"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5587,7 +5587,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5598,7 +5598,7 @@ export interface operations {
             };
         };
     };
-    put_api_auth_passkey_need: {
+    put_api_auth_passkey_requirement: {
         parameters: {
             query?: never;
             header?: never;
@@ -5607,7 +5607,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["PasskeyNeed"];
+                "application/json": components["schemas"]["PasskeyRequirement"];
             };
         };
         responses: {
@@ -5618,7 +5618,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5647,7 +5647,7 @@ export interface operations {
                     "application/json": components["schemas"]["PasskeyOptions"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5685,7 +5685,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5721,7 +5721,7 @@ export interface operations {
                     "application/json": components["schemas"]["PasskeyEntry"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5750,7 +5750,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5785,7 +5785,7 @@ export interface operations {
                     "application/json": components["schemas"]["PasskeyEntry"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5814,7 +5814,7 @@ export interface operations {
                     "application/json": components["schemas"]["LoginProvider"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5852,7 +5852,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5879,7 +5879,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5908,7 +5908,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5941,7 +5941,7 @@ export interface operations {
                     "application/json": components["schemas"]["NewTotp"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5972,7 +5972,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6008,7 +6008,7 @@ export interface operations {
                     "application/json": components["schemas"]["RecoveryCodes"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6048,7 +6048,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6084,7 +6084,7 @@ export interface operations {
                     "application/json": components["schemas"]["RegisteredDevice"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6114,10 +6114,10 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["DeviceOrders"];
+                    "application/json": components["schemas"]["DeviceCommands"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6146,7 +6146,7 @@ export interface operations {
                     "application/json": components["schemas"]["NextRun"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6177,7 +6177,7 @@ export interface operations {
                     "application/json": components["schemas"]["Device"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6206,7 +6206,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6250,7 +6250,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6281,7 +6281,7 @@ export interface operations {
                     "application/json": components["schemas"]["Speeds"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6316,7 +6316,7 @@ export interface operations {
                     "application/json": components["schemas"]["Speeds"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6327,7 +6327,7 @@ export interface operations {
             };
         };
     };
-    post_api_devices_id_orders: {
+    post_api_devices_id_commands: {
         parameters: {
             query?: never;
             header?: never;
@@ -6338,7 +6338,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["NewOrder"];
+                "application/json": components["schemas"]["NewDeviceCommand"];
             };
         };
         responses: {
@@ -6349,7 +6349,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6383,7 +6383,7 @@ export interface operations {
                     "application/json": components["schemas"]["RuleList"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6418,7 +6418,7 @@ export interface operations {
                     "application/json": components["schemas"]["RuleList"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6447,7 +6447,7 @@ export interface operations {
                     "text/html": string;
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6474,7 +6474,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6505,7 +6505,7 @@ export interface operations {
                     "application/json": components["schemas"]["Invitation"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6543,7 +6543,7 @@ export interface operations {
                     "application/json": components["schemas"]["Membership"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6574,7 +6574,7 @@ export interface operations {
                     "application/json": components["schemas"]["JobState"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6603,7 +6603,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6632,7 +6632,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6661,7 +6661,7 @@ export interface operations {
                     "application/json": components["schemas"]["Me"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6690,7 +6690,7 @@ export interface operations {
                     "application/json": components["schemas"]["Speeds"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6723,7 +6723,7 @@ export interface operations {
                     "application/json": components["schemas"]["Speeds"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6756,7 +6756,7 @@ export interface operations {
                     "application/json": components["schemas"]["ChangedPassword"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6785,7 +6785,7 @@ export interface operations {
                     "application/json": components["schemas"]["PageSettings"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6818,7 +6818,7 @@ export interface operations {
                     "application/json": components["schemas"]["PageSettings"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6847,7 +6847,7 @@ export interface operations {
                     "application/json": Record<string, never>;
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6887,7 +6887,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6927,7 +6927,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6963,7 +6963,7 @@ export interface operations {
                     "application/json": components["schemas"]["Project"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6994,7 +6994,7 @@ export interface operations {
                     "application/json": components["schemas"]["Project"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7025,7 +7025,7 @@ export interface operations {
                     "application/json": components["schemas"]["DeletedProject"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7060,7 +7060,7 @@ export interface operations {
                     "application/json": components["schemas"]["Project"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7095,7 +7095,7 @@ export interface operations {
                     "application/json": components["schemas"]["ArchiveLink"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7127,7 +7127,7 @@ export interface operations {
                     "application/zip": string;
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7176,7 +7176,7 @@ export interface operations {
                     "application/json": components["schemas"]["JobState"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7226,7 +7226,7 @@ export interface operations {
                     "application/json": components["schemas"]["FolderPage"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7261,7 +7261,7 @@ export interface operations {
                     "application/json": components["schemas"]["EntriesFound"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7297,7 +7297,7 @@ export interface operations {
                     "application/json": components["schemas"]["ProjectEvents"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7347,7 +7347,7 @@ export interface operations {
                     "application/json": components["schemas"]["FolderPage"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7385,7 +7385,7 @@ export interface operations {
                     "application/json": components["schemas"]["RequestedDownload"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7434,7 +7434,7 @@ export interface operations {
                     "application/json": components["schemas"]["JobState"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7503,7 +7503,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7543,7 +7543,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7581,7 +7581,7 @@ export interface operations {
                     "application/json": components["schemas"]["CreatedInvite"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7611,7 +7611,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7642,10 +7642,10 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["EndedLocks"];
+                    "application/json": components["schemas"]["ReleasedLocks"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7677,7 +7677,7 @@ export interface operations {
                     "application/json": components["schemas"]["FileEntry"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7707,7 +7707,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7747,7 +7747,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7785,7 +7785,7 @@ export interface operations {
                     "application/json": components["schemas"]["Member"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7817,7 +7817,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7852,7 +7852,7 @@ export interface operations {
                     "application/json": components["schemas"]["Member"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7882,7 +7882,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7918,7 +7918,7 @@ export interface operations {
                     "application/json": components["schemas"]["Member"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7956,7 +7956,7 @@ export interface operations {
                     "application/json": components["schemas"]["FolderMoments"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7991,7 +7991,7 @@ export interface operations {
                     "application/json": components["schemas"]["Project"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8022,7 +8022,7 @@ export interface operations {
                     "application/json": components["schemas"]["Project"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8064,7 +8064,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8104,7 +8104,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8142,7 +8142,7 @@ export interface operations {
                     "application/json": components["schemas"]["CreatedShare"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8172,7 +8172,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8208,7 +8208,7 @@ export interface operations {
                     "application/json": components["schemas"]["Share"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8238,7 +8238,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8268,7 +8268,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8310,7 +8310,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8348,7 +8348,7 @@ export interface operations {
                     "application/json": components["schemas"]["RequestedDownload"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8380,7 +8380,7 @@ export interface operations {
                     "application/json": components["schemas"]["TransferEntry"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8416,7 +8416,7 @@ export interface operations {
                     "application/json": components["schemas"]["TransferEntry"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8457,7 +8457,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8511,7 +8511,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8558,7 +8558,7 @@ export interface operations {
                     "application/json": components["schemas"]["JobState"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8589,7 +8589,7 @@ export interface operations {
                     "application/json": components["schemas"]["DeletedAgain"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8619,7 +8619,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8668,7 +8668,7 @@ export interface operations {
                     "application/json": components["schemas"]["JobState"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8710,7 +8710,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8744,7 +8744,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8793,7 +8793,7 @@ export interface operations {
                     "application/json": components["schemas"]["JobState"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8825,7 +8825,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8857,7 +8857,7 @@ export interface operations {
                     "application/json": components["schemas"]["FoundFiles"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8890,7 +8890,7 @@ export interface operations {
                     "application/json": components["schemas"]["OpenedRoom"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8921,7 +8921,7 @@ export interface operations {
                     "application/json": components["schemas"]["RoomEntry"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8950,7 +8950,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8985,7 +8985,7 @@ export interface operations {
                     "application/json": components["schemas"]["RoomTransfer"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9015,7 +9015,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9051,7 +9051,7 @@ export interface operations {
                     "application/json": components["schemas"]["RoomTransfer"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9086,7 +9086,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9130,7 +9130,7 @@ export interface operations {
                     "*/*": unknown;
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9162,7 +9162,7 @@ export interface operations {
                     "application/json": components["schemas"]["RoomFiles"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9194,7 +9194,7 @@ export interface operations {
                     "application/json": components["schemas"]["RoomTransfer"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9226,7 +9226,7 @@ export interface operations {
                     "application/json": components["schemas"]["RoomTransfer"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9262,7 +9262,7 @@ export interface operations {
                     "application/json": components["schemas"]["RoomTransfer"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9298,7 +9298,7 @@ export interface operations {
                     "application/json": components["schemas"]["RoomTransfer"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9330,7 +9330,7 @@ export interface operations {
                     "application/json": components["schemas"]["RoomTransfer"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9361,7 +9361,7 @@ export interface operations {
                     "application/json": components["schemas"]["RoomTransfers"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9396,7 +9396,7 @@ export interface operations {
                     "application/json": components["schemas"]["JoinedRoom"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9425,7 +9425,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9465,7 +9465,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9501,7 +9501,7 @@ export interface operations {
                     "application/json": components["schemas"]["ScheduleEntry"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9530,7 +9530,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9565,7 +9565,7 @@ export interface operations {
                     "application/json": components["schemas"]["ScheduleEntry"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9598,7 +9598,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9632,7 +9632,7 @@ export interface operations {
                     "application/json": components["schemas"]["ScheduleEntry"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9672,7 +9672,7 @@ export interface operations {
                     "application/json": components["schemas"]["FoundFiles"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9701,7 +9701,7 @@ export interface operations {
                     "application/json": components["schemas"]["ServerDescription"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9730,7 +9730,7 @@ export interface operations {
                     "application/json": components["schemas"]["ServerStatus"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9768,7 +9768,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9806,7 +9806,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9835,7 +9835,7 @@ export interface operations {
                     "application/json": components["schemas"]["BandwidthLimits"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9868,7 +9868,7 @@ export interface operations {
                     "application/json": components["schemas"]["BandwidthLimits"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9904,7 +9904,7 @@ export interface operations {
                     "application/json": components["schemas"]["ScheduleEntry"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9944,7 +9944,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9975,7 +9975,7 @@ export interface operations {
                     "application/json": components["schemas"]["ScheduleEntry"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10008,7 +10008,7 @@ export interface operations {
                     "application/json": components["schemas"]["Selection"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10042,7 +10042,7 @@ export interface operations {
                     "application/json": components["schemas"]["Selection"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10078,7 +10078,7 @@ export interface operations {
                     "application/json": components["schemas"]["StartedUpload"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10107,7 +10107,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10149,7 +10149,7 @@ export interface operations {
                     "application/json": components["schemas"]["ReceivedChunk"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10180,7 +10180,7 @@ export interface operations {
                     "application/json": components["schemas"]["UploadProgress"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10215,7 +10215,7 @@ export interface operations {
                     "application/json": components["schemas"]["ResumedUpload"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10255,7 +10255,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10291,7 +10291,7 @@ export interface operations {
                     "application/json": components["schemas"]["CreatedAppPassword"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10320,7 +10320,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10355,7 +10355,7 @@ export interface operations {
                     "application/json": components["schemas"]["TokenEntry"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10394,7 +10394,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10421,7 +10421,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10450,7 +10450,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10479,7 +10479,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10512,7 +10512,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10550,7 +10550,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10586,7 +10586,7 @@ export interface operations {
                     "application/json": components["schemas"]["StartedUpload"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10617,7 +10617,7 @@ export interface operations {
                     "application/json": components["schemas"]["UploadProgress"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10646,7 +10646,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10681,7 +10681,7 @@ export interface operations {
                     "application/json": components["schemas"]["ResumedUpload"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10723,7 +10723,7 @@ export interface operations {
                     "application/json": components["schemas"]["ReceivedChunk"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10761,7 +10761,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10797,7 +10797,7 @@ export interface operations {
                     "application/json": components["schemas"]["AddedUser"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10828,7 +10828,7 @@ export interface operations {
                     "application/json": components["schemas"]["User"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10859,7 +10859,7 @@ export interface operations {
                     "application/json": components["schemas"]["LeavingUser"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10894,7 +10894,7 @@ export interface operations {
                     "application/json": components["schemas"]["User"];
                 };
             };
-            /** @description A problem. `kind` is for applications, and `what` is for people */
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;

@@ -88,7 +88,7 @@ function groupDeletions(deletions: Deletion[]): Group[] {
 /** Restores deleted entries. Entries whose path is now in use stay deleted. */
 export async function restore(deletions: Deletion[]) {
   const restored: string[] = [];
-  const problems: { path: string; what: string }[] = [];
+  const problems: { path: string; message: string }[] = [];
   let count = 0;
   for (const project of new Set(deletions.map((deletion) => deletion.project))) {
     const inProject = deletions.filter((deletion) => deletion.project === project);
@@ -103,7 +103,7 @@ export async function restore(deletions: Deletion[]) {
     if (response.restored) restored.push(project);
   }
   refresh();
-  const problemText = problems.length ? texts().problems(problems.length, problems[0]!.what) : "";
+  const problemText = problems.length ? texts().problems(problems.length, problems[0]!.message) : "";
   showToast(texts().restored(count, deletions[0]!.name) + problemText, async () => {
     for (const project of restored)
       await api.delete("/api/projects/{project}/trash/restore", { params: { project } });

@@ -73,7 +73,7 @@ function TokenRow(props: { token: Token; device?: Device }) {
   const details = () =>
     [
       isDevice() ? props.device?.state?.system : lastUse(props.token),
-      texts().created(formatDate(props.token.made)),
+      texts().created(formatDate(props.token.created_at)),
       props.token.expires && texts().expires(formatFutureDate(props.token.expires)),
       props.token.scopes === "read" && texts().read,
     ].filter(Boolean);

@@ -27,8 +27,8 @@ export async function loadDevices(): Promise<Device[]> {
 }
 
 /** Sends a command to a device. The result shows up in the device's state. */
-export async function sendDeviceCommand(device: string, body: Schemas["NewOrder"]) {
-  await api.post("/api/devices/{id}/orders", { params: { id: device }, body });
+export async function sendDeviceCommand(device: string, body: Schemas["NewDeviceCommand"]) {
+  await api.post("/api/devices/{id}/commands", { params: { id: device }, body });
 }
 
 export async function renameToken(token: Token, name: string) {

@@ -139,6 +139,6 @@ export async function applyChanges(project: string, deltas: Change[]): Promise<R
   }
   refresh();
   const problem = results.find((result) => result.problem)?.problem;
-  if (problem) throw new Problem(409, problem.code as Problem["code"], problem.what);
+  if (problem) throw new Problem(409, problem.code as Problem["code"], problem.message);
   return results;
 }

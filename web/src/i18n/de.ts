@@ -428,7 +428,7 @@ export const features: FeatureTexts = {
         "Die Festplatte ist fast voll",
         "Lösche endgültig, was unter Gelöschte Dateien liegt, oder gib dem Server eine größere Festplatte.",
       ],
-      certificate_ends: [
+      certificate_expiring: [
         "Das Zertifikat endet bald und wurde nicht erneuert",
         "Erneuere es, sonst lehnen Browser und Geräte diesen Server ab. `larder status` zeigt den Tag.",
       ],

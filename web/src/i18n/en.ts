@@ -431,7 +431,7 @@ export const features = {
         "The disk is nearly full",
         "Permanently delete items in Deleted files, or give the server a larger disk.",
       ],
-      certificate_ends: [
+      certificate_expiring: [
         "The certificate expires soon and has not been renewed",
         "Renew it, or browsers and devices will refuse to connect. `larder status` shows the expiration date.",
       ],

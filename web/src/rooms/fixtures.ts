@@ -61,7 +61,7 @@ export function transfer(fields: Partial<Transfer> = {}): Transfer {
     offer_sealed: false,
     accept_sealed: false,
     direct: false,
-    lapsed: false,
+    timed_out: false,
     ...fields,
   } as Transfer;
 }

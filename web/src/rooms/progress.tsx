@@ -35,7 +35,7 @@ export function Progress(props: { transfer: Transfer }) {
   const isVerified = () => (!transfer().verifies || transfer().verified) && !isReceiving(transfer());
   const isDone = () => transfer().status === "completed" && isVerified();
   /** A timed-out transfer can resume if this browser still has its partial file. */
-  const isResumable = () => transfer().lapsed && isReceiving(transfer());
+  const isResumable = () => transfer().timed_out && isReceiving(transfer());
   const isPaused = () => transfer().status === "paused" && transfer().waiting_for !== transfer().receiver_id;
   const isMoving = () => transfer().status === "active" && transfer().speed_bytes_per_s > 0;
 

@@ -113,7 +113,7 @@ describe("offers", () => {
 
   test("a timed-out transfer is revived only if it had started", async () => {
     const { api, accepted, pushTransfer } = await setUpOffer();
-    const timedOut = accepted({ status: "cancelled", lapsed: true, error_code: "no-activity" });
+    const timedOut = accepted({ status: "cancelled", timed_out: true, error_code: "no-activity" });
     await pushTransfer(timedOut);
     expect(api.offer).not.toHaveBeenCalled();
     await pushTransfer({ ...timedOut, bytes_transferred: 1 });

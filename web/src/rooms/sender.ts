@@ -162,7 +162,7 @@ export function createSender({ client, hasParcel, onError }: SenderDeps) {
     );
     // Revive a stalled transfer. A download that never started stays canceled, and can be accepted again.
     const hasStarted = transfer.bytes_transferred > 0 || transfer.verifies;
-    if (transfer.lapsed && transfer.error_code === "no-activity" && hasStarted) {
+    if (transfer.timed_out && transfer.error_code === "no-activity" && hasStarted) {
       client.postOffer(offer.body).catch(onError);
     }
     if (needsHash(transfer) && !offer.isHashed) {

@@ -52,7 +52,7 @@ export function PasskeysCard() {
 }
 
 function PasskeyRow(props: { passkey: Passkey }) {
-  const { id, name, origin, made, last_used } = untrack(() => props.passkey);
+  const { id, name, origin, created_at, last_used } = untrack(() => props.passkey);
   const params = { id };
   const rename = () =>
     openNameDialog(texts().rename, name, (name) =>
@@ -73,7 +73,7 @@ function PasskeyRow(props: { passkey: Passkey }) {
         {name}
         <br />
         <small class="muted">
-          {last_used ? texts().used : texts().made} {formatRelativeTime(last_used ?? made)}
+          {last_used ? texts().used : texts().made} {formatRelativeTime(last_used ?? created_at)}
           {origin !== location.origin && ` · ${texts().only} ${origin}`}
         </small>
       </span>
@@ -100,7 +100,7 @@ function openNameDialog(title: string, name: string, run: (name: string) => Prom
 function openRequirePasskeyDialog(needed: boolean) {
   openDialog((close) => {
     async function submit(field: (name: string) => string) {
-      await api.put("/api/auth/passkey-need", await withCredentials(field, { needed }));
+      await api.put("/api/auth/passkey-requirement", await withCredentials(field, { needed }));
       await loadMe();
       close();
     }

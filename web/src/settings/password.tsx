@@ -32,7 +32,7 @@ function ChangePassword(props: { onClose: () => void; onChanged: () => void }) {
   const isLongEnough = () => new TextEncoder().encode(newPassword()).length >= MIN_PASSWORD_LENGTH;
 
   async function change(field: (name: string) => string) {
-    const body = { password: newPassword(), end_devices: field("devices") === "on" };
+    const body = { password: newPassword(), revoke_devices: field("devices") === "on" };
     const changed = await api.put("/api/me/password", await withCredentials(field, body));
     await loadMe();
     props.onClose();

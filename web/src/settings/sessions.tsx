@@ -55,9 +55,9 @@ export function SessionsCard(props: { refreshKey: number }) {
             <span class="grow">
               {describeBrowser(session)}
               <br />
-              <small class="muted" title={formatExactTime(session.last_used?.time ?? session.made)}>
+              <small class="muted" title={formatExactTime(session.last_used?.time ?? session.created_at)}>
                 {texts().used(
-                  formatRelativeTime(session.last_used?.time ?? session.made),
+                  formatRelativeTime(session.last_used?.time ?? session.created_at),
                   session.last_used?.address ?? "",
                 )}
               </small>

@@ -87,12 +87,12 @@ function toProblem(error: Error | DetailedError): Error {
   if (!("originalRequest" in error)) return error;
   const response = error.originalResponse;
   if (!response) return new Problem(0, "unavailable", error.message);
-  let body: { code?: Problem["code"]; what?: string; hint?: string } = {};
+  let body: { code?: Problem["code"]; detail?: string; hint?: string } = {};
   try {
     body = JSON.parse(response.getBody());
   } catch {
     // The response may come from a proxy.
   }
-  const { code = "internal", what = error.message, hint } = body;
-  return new Problem(response.getStatus(), code, what, hint);
+  const { code = "internal", detail = error.message, hint } = body;
+  return new Problem(response.getStatus(), code, detail, hint);
 }

@@ -5,7 +5,7 @@
 //! number of streams also bounds their memory use.
 
 use larder_core::ProjectNumber;
-use larder_rest_proto::{DeviceOrder, DeviceReport};
+use larder_rest_proto::{DeviceCommand, DeviceReport};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ struct StreamTable {
 struct StreamState {
     project: ProjectNumber,
     report: Option<DeviceReport>,
-    commands: Vec<DeviceOrder>,
+    commands: Vec<DeviceCommand>,
     /// When a report was requested. `None` once the device has responded.
     requested_at: Option<Instant>,
     /// True until the event that requests the report has been sent.
@@ -86,7 +86,7 @@ impl OnlineDevices {
 
     /// Queues a command for a device, for one project or for all of them. Returns false if no stream accepted
     /// the command.
-    pub fn send_command(&self, device: &str, project: Option<ProjectNumber>, order: DeviceOrder) -> bool {
+    pub fn send_command(&self, device: &str, project: Option<ProjectNumber>, order: DeviceCommand) -> bool {
         let mut is_accepted = false;
         for stream in self.0.lock().device_streams(device) {
             if project.is_none_or(|project| project == stream.project) && stream.commands.len() < MAX_COMMANDS
@@ -101,7 +101,7 @@ impl OnlineDevices {
 
     /// Stores a report, and returns the commands that were queued for its stream. Returns `None` if the
     /// device has no stream with the stream number that the report quotes.
-    pub fn store_report(&self, device: &str, report: DeviceReport) -> Option<Vec<DeviceOrder>> {
+    pub fn store_report(&self, device: &str, report: DeviceReport) -> Option<Vec<DeviceCommand>> {
         let mut table = self.0.lock();
         let stream = table.streams.get_mut(&(device.to_owned(), report.number))?;
         stream.report = Some(report);

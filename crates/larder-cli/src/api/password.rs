@@ -32,7 +32,7 @@ impl PasswordArgs {
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let server = target::server(self.url.as_deref())?;
         let (current, password) = prompt::password_change()?;
-        let new_password = NewPassword { password, end_devices: self.revoke_devices };
+        let new_password = NewPassword { password, revoke_devices: self.revoke_devices };
         let devices = server.change_password(&current, self.code.as_deref(), &new_password)?;
         let mut line = format!("Changed the password for {} on {}", server.user, server.url);
         if devices > 0 {

@@ -132,7 +132,7 @@ pub(super) fn all_tokens(
     let query = user.map(|user| format!("?user={}", encoded(user))).unwrap_or_default();
     let mut tokens: Vec<ApiObject<TokenEntry>> = server.list(&format!("/api/tokens{query}"))?;
     tokens.retain(|token| kind.is_none_or(|kind| kind == token.entry.kind));
-    tokens.sort_by_cached_key(|token| token.entry.made.parse::<jiff::Timestamp>().ok());
+    tokens.sort_by_cached_key(|token| token.entry.created_at.parse::<jiff::Timestamp>().ok());
     Ok(tokens)
 }
 

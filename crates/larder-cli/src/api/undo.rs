@@ -146,8 +146,8 @@ fn format_restored(undone: &RestoredFiles) -> String {
         members => format!(", and {} inside them", count(members, "item")),
     };
     let mut text = format!("Restored {}{contents}\n", count(undone.restored, "item"));
-    for RestoreProblem { path, what, .. } in &undone.problems {
-        writeln!(text, "Could not restore {}: {}", escape::line(path), escape::line(what))
+    for RestoreProblem { path, message, .. } in &undone.problems {
+        writeln!(text, "Could not restore {}: {}", escape::line(path), escape::line(message))
             .expect("writing to a String succeeds");
     }
     if undone.restored > 0 {

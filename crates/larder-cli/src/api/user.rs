@@ -135,8 +135,8 @@ impl UserArgs {
                     disabled,
                     quota: quota.as_deref().map(parse_quota).transpose()?,
                     email: email.map(|email| (email != "off").then_some(email)),
-                    end_totp: no_totp,
-                    end_passkeys: no_passkeys,
+                    remove_totp: no_totp,
+                    remove_passkeys: no_passkeys,
                     ..UserChange::default()
                 };
                 let changed = server.request("PATCH", &user_path(&name), Some(json!(change)))?;
@@ -152,7 +152,7 @@ impl UserArgs {
                 };
                 let change = json!(UserChange {
                     password: Some(password),
-                    end_tokens: revoke_devices,
+                    revoke_tokens: revoke_devices,
                     ..UserChange::default()
                 });
                 let changed = server.request("PATCH", &user_path(&name), Some(change))?;

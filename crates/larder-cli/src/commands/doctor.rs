@@ -33,11 +33,11 @@ pub struct DoctorArgs {}
 #[derive(Serialize)]
 struct Finding {
     /// The name of the check.
-    about: &'static str,
+    check: &'static str,
     /// True if the check passed.
-    well: bool,
+    ok: bool,
     /// The result, or advice for the user.
-    what: String,
+    message: String,
 }
 
 impl DoctorArgs {
@@ -61,10 +61,10 @@ fn check(context: &CliContext) -> Result<Vec<Finding>> {
     // Errors from the status request below are ignored, because an unresponsive process is already reported
     // above.
     let cluster_state = instance_lock::state(data);
-    findings.extend(cluster_state.map(|what| Finding {
-        about: "cluster",
-        well: !what.contains(instance_lock::BLOCKED_PREFIX),
-        what,
+    findings.extend(cluster_state.map(|message| Finding {
+        check: "cluster",
+        ok: !message.contains(instance_lock::BLOCKED_PREFIX),
+        message,
     }));
     if let Ok(Some(status)) = client::status(settings) {
         findings.extend(check_unstored_files(status.not_stored));
@@ -89,36 +89,37 @@ fn print_findings(context: &CliContext, findings: &[Finding]) -> ExitCode {
     if context.options.json {
         output::print(&format!("{}\n", json!(findings)));
     } else {
-        for Finding { about, well, what } in findings {
+        for Finding { check, ok, message } in findings {
             // Any local user can choose a mount point, so its name is untrusted.
-            let what = escape::line(what);
-            output::print(&format!("{} {about:10}  {what}\n", if *well { "ok   " } else { "FAIL " }));
+            let message = escape::line(message);
+            output::print(&format!("{} {check:10}  {message}\n", if *ok { "ok   " } else { "FAIL " }));
         }
     }
-    let well = findings.iter().all(|finding| finding.well);
-    if well { ExitCode::SUCCESS } else { ExitCode::from(1) }
+    let ok = findings.iter().all(|finding| finding.ok);
+    if ok { ExitCode::SUCCESS } else { ExitCode::from(1) }
 }
 
 /// Checks a server that this machine is logged in to, including its autostart mounts.
 fn check_server(server: &ServerState) -> Vec<Finding> {
-    let about = "login";
-    let trouble = server.trouble.as_ref().map(|what| Finding { about, well: false, what: what.clone() });
-    let reachable = || Finding { about, well: true, what: format!("{} is reachable", server.url) };
-    let failed = server.failed.iter().map(|what| Finding { about: "mount", well: false, what: what.clone() });
+    let check = "login";
+    let error = server.error.as_ref().map(|message| Finding { check, ok: false, message: message.clone() });
+    let reachable = || Finding { check, ok: true, message: format!("{} is reachable", server.url) };
+    let failed =
+        server.failed.iter().map(|message| Finding { check: "mount", ok: false, message: message.clone() });
     let unsent = server.unsent.iter().map(|(name, changes)| {
         let changes = count(*changes, "change");
-        let what = format!("{changes} in {name} not sent: run `larder mount {}`", server.url);
-        Finding { about: "not sent", well: false, what }
+        let message = format!("{changes} in {name} not sent: run `larder mount {}`", server.url);
+        Finding { check: "not sent", ok: false, message }
     });
-    [trouble.unwrap_or_else(reachable)].into_iter().chain(failed).chain(unsent).collect()
+    [error.unwrap_or_else(reachable)].into_iter().chain(failed).chain(unsent).collect()
 }
 
 fn check_data_directory(data: &Path, has_server: bool) -> Finding {
-    let about = "data";
+    let check = "data";
     let shown = data.display();
     let nearest = data.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(Path::new("/"));
     let writable = nearest.is_dir() && rustix::fs::access(nearest, rustix::fs::Access::WRITE_OK).is_ok();
-    let what = match (writable, contains_drive(data)) {
+    let message = match (writable, contains_drive(data)) {
         (true, true) => format!("{shown} contains a drive"),
         (true, false) if has_server => "no local drive; this machine uses a server".to_owned(),
         (true, false) => format!("no drive in {shown} yet; create one with `larder up`"),
@@ -129,47 +130,47 @@ fn check_data_directory(data: &Path, has_server: bool) -> Finding {
             )
         }
     };
-    Finding { about, well: writable, what }
+    Finding { check, ok: writable, message }
 }
 
 fn check_free_space(data: &Path) -> Finding {
-    let about = "space";
+    let check = "space";
     let nearest = data.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(Path::new("/"));
     match rustix::fs::statvfs(nearest) {
         Ok(disk) => {
             let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
             if has_backup(data) && !is_disk_full(data) {
-                let what =
+                let message =
                     format!("{} free; data is offloaded to the backup when space runs low", size(free_bytes));
-                return Finding { about, well: true, what };
+                return Finding { check, ok: true, message };
             }
-            let well = free_bytes >= MIN_FREE_BYTES;
-            let hint = if well {
+            let ok = free_bytes >= MIN_FREE_BYTES;
+            let hint = if ok {
                 ""
             } else {
                 ": free up some space, for example with `larder deleted --purge`, which permanently \
                  removes deleted files"
             };
-            Finding { about, well, what: format!("{} free{hint}", size(free_bytes)) }
+            Finding { check, ok, message: format!("{} free{hint}", size(free_bytes)) }
         }
-        Err(e) => Finding { about, well: false, what: format!("{}: {e}", nearest.display()) },
+        Err(e) => Finding { check, ok: false, message: format!("{}: {e}", nearest.display()) },
     }
 }
 
 fn server(data: &Path) -> Finding {
-    let about = "server";
+    let check = "server";
     match connect(data) {
-        Ok(_) => Finding { about, well: true, what: "running".into() },
+        Ok(_) => Finding { check, ok: true, message: "running".into() },
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
             let is_service = data == Path::new(SERVICE_DATA);
             let failure = if is_service { Unit::System(SERVICE).failure() } else { None };
-            let well = failure.is_none();
-            Finding { about, well, what: failure.unwrap_or_else(|| "not running".into()) }
+            let ok = failure.is_none();
+            Finding { check, ok, message: failure.unwrap_or_else(|| "not running".into()) }
         }
         Err(e) if e.kind() == std::io::ErrorKind::ConnectionRefused => {
-            Finding { about, well: true, what: "not running; it crashed or was killed".into() }
+            Finding { check, ok: true, message: "not running; it crashed or was killed".into() }
         }
-        Err(e) => Finding { about, well: false, what: format!("{}: {e}", socket_path(data).display()) },
+        Err(e) => Finding { check, ok: false, message: format!("{}: {e}", socket_path(data).display()) },
     }
 }
 
@@ -191,65 +192,65 @@ fn check_drive(settings: &StoreSettings) -> Option<Finding> {
     };
     let advice = error.hint().map(|hint| format!(": {hint}")).unwrap_or_default();
     matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::Unsupported).then(|| Finding {
-        about: "drive",
-        well: false,
-        what: format!("{error}{advice}"),
+        check: "drive",
+        ok: false,
+        message: format!("{error}{advice}"),
     })
 }
 
 fn backup(backup: &BackupResponse) -> Finding {
     Finding {
-        about: "backup",
-        well: backup.is_healthy(),
-        what: format!("{}; {}", summary(backup), size_and_cost(backup)),
+        check: "backup",
+        ok: backup.is_healthy(),
+        message: format!("{}; {}", summary(backup), size_and_cost(backup)),
     }
 }
 
 /// Reports that a drive is running with missing segments, which `missing` describes.
 fn check_missing_segments(missing: Option<String>) -> Option<Finding> {
-    let what = format!("{}: run `larder admin scrub` to list the damaged files", missing?);
-    Some(Finding { about: "log", well: false, what })
+    let message = format!("{}: run `larder admin scrub` to list the damaged files", missing?);
+    Some(Finding { check: "log", ok: false, message })
 }
 
 /// Reports files that were written in a mount but that the running process could not store.
 fn check_unstored_files(files: Option<Vec<String>>) -> Option<Finding> {
-    let what = format!("{}: free up some space, and they will be stored automatically", files?.join("; "));
-    Some(Finding { about: "not stored", well: false, what })
+    let message = format!("{}: free up some space, and they will be stored automatically", files?.join("; "));
+    Some(Finding { check: "not stored", ok: false, message })
 }
 
 fn check_fuse() -> Finding {
     match larder_fuse::is_available() {
-        Ok(()) => Finding { about: "mount", well: true, what: "FUSE is available".into() },
-        Err(error) => Finding { about: "mount", well: false, what: error.to_string() },
+        Ok(()) => Finding { check: "mount", ok: true, message: "FUSE is available".into() },
+        Err(error) => Finding { check: "mount", ok: false, message: error.to_string() },
     }
 }
 
 /// Checks that a mount is being served, and whether it hides files under its mount point.
 fn check_mount(settings: &StoreSettings, mount: &mount_table::MountEntry) -> Finding {
-    let about = "mounted";
+    let check = "mounted";
     let dir = mount.dir.display();
     if larder_fuse::is_abandoned(&mount.dir).unwrap_or(false) {
-        return Finding { about, well: false, what: mount.dead_message() };
+        return Finding { check, ok: false, message: mount.dead_message() };
     }
-    if let Some(what) = mount.write_permission_hint() {
-        return Finding { about, well: false, what };
+    if let Some(message) = mount.write_permission_hint() {
+        return Finding { check, ok: false, message };
     }
     match larder_fuse::count_hidden_entries(&mount.dir).or_else(|| reported_hidden_entries(settings, mount)) {
-        Some(0) => Finding { about, well: true, what: format!("{dir}; it hides no files") },
+        Some(0) => Finding { check, ok: true, message: format!("{dir}; it hides no files") },
         Some(hidden) => {
             let entries = match hidden {
                 1 => "1 entry".to_owned(),
                 larder_fuse::MAX_HIDDEN_ENTRIES => format!("{hidden} entries or more"),
                 _ => format!("{hidden} entries"),
             };
-            let what = format!(
+            let message = format!(
                 "{dir} hides {entries} in the underlying folder: run `larder umount {dir}`, then move them"
             );
-            Finding { about, well: false, what }
+            Finding { check, ok: false, message }
         }
         None => {
-            let what = format!("{dir}; run `sudo larder doctor` to check whether it hides files");
-            Finding { about, well: true, what }
+            let message = format!("{dir}; run `sudo larder doctor` to check whether it hides files");
+            Finding { check, ok: true, message }
         }
     }
 }
@@ -266,9 +267,9 @@ fn reported_hidden_entries(settings: &StoreSettings, mount: &mount_table::MountE
 fn check_connection(settings: &StoreSettings, mount: &mount_table::MountEntry) -> Option<Finding> {
     let status = mount_status(settings, mount)?;
     let dir = mount.dir.display();
-    let trouble = status.limits.server_trouble?;
-    let what = format!("{dir}: {trouble}: check that the server is running and that this machine is online");
-    Some(Finding { about: "connection", well: false, what })
+    let error = status.limits.server_error?;
+    let message = format!("{dir}: {error}: check that the server is running and that this machine is online");
+    Some(Finding { check: "connection", ok: false, message })
 }
 
 /// Returns the status of a mount's drive, if the mount is trusted and its process responds.
@@ -279,9 +280,9 @@ fn mount_status(settings: &StoreSettings, mount: &mount_table::MountEntry) -> Op
 
 fn check_open_file_limit() -> Finding {
     let limit = open_file_limit();
-    let well = limit >= MIN_OPEN_FILES;
-    let hint = if well { "" } else { ": raise it with `ulimit -n 65536` or LimitNOFILE=" };
-    Finding { about: "open files", well, what: format!("at most {limit}{hint}") }
+    let ok = limit >= MIN_OPEN_FILES;
+    let hint = if ok { "" } else { ": raise it with `ulimit -n 65536` or LimitNOFILE=" };
+    Finding { check: "open files", ok, message: format!("at most {limit}{hint}") }
 }
 
 #[cfg(test)]

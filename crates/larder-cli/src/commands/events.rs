@@ -63,8 +63,8 @@ fn format_event(event: &DriveEvent) -> String {
             ("fetch", format!("{path}: {}, {percent} %", state.as_str()))
         }
         DriveEvent::Push(PushEvent { changes: 0, .. }) => ("push", "all changes sent".to_owned()),
-        DriveEvent::Push(PushEvent { changes, trouble, .. }) => {
-            let reason = trouble.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
+        DriveEvent::Push(PushEvent { changes, error, .. }) => {
+            let reason = error.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
             ("push", format!("{} not sent{reason}", count(*changes, "change")))
         }
         DriveEvent::Link { link } => ("network", link.as_str().to_owned()),

@@ -69,9 +69,9 @@ fn parse_ttl(text: &str) -> Result<Duration> {
 }
 
 fn summary(response: &FetchSummary) -> String {
-    let local = format!("{}, {}", count(response.here_files, "file"), size(response.here_bytes));
+    let local = format!("{}, {}", count(response.local_files, "file"), size(response.local_bytes));
     let missing = size(response.missing_bytes);
-    match (response.files, response.here_bytes) {
+    match (response.files, response.local_bytes) {
         (0, _) => format!("Nothing to fetch ({local} already on this device)"),
         (files, 0) => format!("Fetching {}, {missing}", count(files, "file")),
         (files, _) => {

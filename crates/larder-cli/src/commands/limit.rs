@@ -131,7 +131,7 @@ fn format_limits(limits: &LimitsResponse) -> String {
     if let Some(link) = limits.link {
         fields.add("Network", mode(link));
     }
-    fields.add_each("Server", &limits.server_trouble);
+    fields.add_each("Server", &limits.server_error);
     fields.to_string()
 }
 
@@ -191,7 +191,7 @@ mod tests {
         let limits = LimitsResponse {
             users: BTreeMap::from([("anna_b".to_owned(), typed("1M", "1MiB/s"))]),
             link: Some(NetworkMode::Online),
-            server_trouble: Some("https://h cannot be reached".to_owned()),
+            server_error: Some("https://h cannot be reached".to_owned()),
             ..typed("2M mon-fri 08:00-18:00", "off")
         };
         assert_eq!(

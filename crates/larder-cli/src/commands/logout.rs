@@ -51,7 +51,7 @@ impl LogoutArgs {
                  If {url} still lists the device {device}, remove it there with `larder access remove`"
             ),
         };
-        let response = json!({ "server": url, "user": user, "device": device, "trouble": revoke_error });
+        let response = json!({ "server": url, "user": user, "device": device, "error": revoke_error });
         context.print(&line, &response);
         Ok(ExitCode::SUCCESS)
     }

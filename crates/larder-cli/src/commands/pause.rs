@@ -42,8 +42,7 @@ impl TransferSelection {
     pub fn run(self, context: &CliContext, command: FetchCommand) -> Result<ExitCode> {
         if let Some(path) = self.path {
             let (data, target) = remote(&path)?;
-            let request =
-                ControlRequest::Order { order: command, scope: TransferScope::Only(target.bytes()) };
+            let request = ControlRequest::Transfer { command, scope: TransferScope::Only(target.bytes()) };
             let response = send_to_mount(context, data, &request)?;
             let TransferCommandResponse { files, .. } = decode(&response)?;
             context.print(&format!("{} {}", past_tense(command), count(files, "file")), &response);
@@ -66,7 +65,7 @@ impl TransferSelection {
         let data = context.options.data.clone();
         let mounts = data.map_or_else(remotes, |data| Ok(vec![(data.clone(), data)]))?;
         for_each_drive(mounts, |(data, location)| {
-            let request = ControlRequest::Order { order: command, scope: scope.clone() };
+            let request = ControlRequest::Transfer { command, scope: scope.clone() };
             let response: TransferCommandResponse = decode(&send_to_mount(context, data.clone(), &request)?)?;
             let verb = past_tense(command);
             let location = location.display();

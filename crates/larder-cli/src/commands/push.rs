@@ -70,7 +70,7 @@ fn merge(first: PushResponse, second: PushResponse) -> PushResponse {
     PushResponse {
         unsent: UnsentChanges {
             changes: a.changes + b.changes,
-            trouble: a.trouble.or(b.trouble),
+            error: a.error.or(b.error),
             sent_bytes: a.sent_bytes + b.sent_bytes,
             rejected: a.rejected + b.rejected,
             conflicts: a.conflicts + b.conflicts,
@@ -85,9 +85,9 @@ fn announce_wait(store: &StoreSettings) -> Result<()> {
     let Some(response) = client::send_to_running(store, &ControlRequest::Push { wait_ms: 0 })? else {
         return Ok(());
     };
-    let UnsentChanges { changes, trouble, .. } = client::decode::<PushResponse>(&response)?.unsent;
+    let UnsentChanges { changes, error, .. } = client::decode::<PushResponse>(&response)?.unsent;
     if changes > 0 {
-        let reason = trouble.map_or_else(String::new, |reason| format!(": {reason}"));
+        let reason = error.map_or_else(String::new, |reason| format!(": {reason}"));
         eprintln!("larder: waiting for {}{}", count(changes, "change"), escape::line(&reason));
     }
     Ok(())
@@ -103,8 +103,8 @@ fn format_response(response: &PushResponse, verbose: bool) -> String {
 
 /// Adds fields for unsent changes, and for the outcome of changes that the server rejected.
 pub fn add_changes(fields: &mut Fields, unsent: &UnsentChanges, verbose: bool) {
-    let UnsentChanges { changes, trouble, sent_bytes, rejected, conflicts, recovered } = unsent;
-    let reason = trouble.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
+    let UnsentChanges { changes, error, sent_bytes, rejected, conflicts, recovered } = unsent;
+    let reason = error.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
     if *changes > 0 {
         fields.add("Not sent", format!("{}{reason}", count(*changes, "change")));
     }

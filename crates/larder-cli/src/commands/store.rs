@@ -117,8 +117,8 @@ fn format_gc(response: &GcResponse, verbose: bool) -> String {
         let problem =
             "no data was deleted, because some manifests could not be read: run `larder admin scrub`";
         fields.add("Problem", problem);
-    } else if response.lacking_bytes > 0 {
-        let needed = size(response.lacking_bytes);
+    } else if response.shortfall_bytes > 0 {
+        let needed = size(response.shortfall_bytes);
         let problem = format!("the disk is too full to reclaim more space: free up {needed} and try again");
         fields.add("Problem", problem);
     }
@@ -152,9 +152,9 @@ fn format_scrub(response: &ScrubResponse, verbose: bool) -> String {
     fields.add_each("Damaged", &response.damaged);
     add_usage_correction(&mut fields, response.recounted.as_ref());
     if verbose {
-        let ScrubResponse { chunks, damaged_chunks, damaged_records, restated, .. } = response;
+        let ScrubResponse { chunks, damaged_chunks, damaged_records, rewritten_entries, .. } = response;
         fields.add("Chunks", format!("{} intact, {damaged_chunks} damaged", number(*chunks)));
-        let repaired = format!("{damaged_records} damaged, {restated} index entries rewritten");
+        let repaired = format!("{damaged_records} damaged, {rewritten_entries} index entries rewritten");
         fields.add("Records", repaired);
     }
     fields.to_string()
@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn gc_reports_how_much_space_it_needs() {
-        let stuck = GcResponse { lacking_bytes: 100 << 20, ..GcResponse::default() };
+        let stuck = GcResponse { shortfall_bytes: 100 << 20, ..GcResponse::default() };
         assert!(format_gc(&stuck, false).contains("free up 100.0 MiB and"), "{}", format_gc(&stuck, false));
         assert!(!format_gc(&GcResponse::default(), false).contains("Problem"));
     }

@@ -10,7 +10,7 @@ use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::remote::project_url::ProjectUrl;
 use larder_daemon::time::to_local;
 use larder_rest_api::RestCall;
-use larder_rest_proto::EndedLock;
+use larder_rest_proto::ReleasedLock;
 use larder_services::HOME;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -33,18 +33,18 @@ impl UnlockArgs {
         let path = format!("/api/projects/{HOME}/locks?path={}", encoded(&DrivePath::parse(path)?.to_text()));
         let call = RestCall { method: "DELETE".to_owned(), path, body: None };
         let response = progress::send_request(&store, ControlRequest::RestOnDrive { call })?;
-        context.show(&response["locks"], |locks: Vec<EndedLock>| format_released(&locks))?;
+        context.show(&response["locks"], |locks: Vec<ReleasedLock>| format_released(&locks))?;
         Ok(ExitCode::SUCCESS)
     }
 }
 
-fn format_released(locks: &[EndedLock]) -> String {
+fn format_released(locks: &[ReleasedLock]) -> String {
     if locks.is_empty() {
         return "No locks\n".to_owned();
     }
     let mut table = Table::new(["Held by", "Until", "Path"]);
-    for EndedLock { user, until, path } in locks {
-        table.add([user.clone(), to_local(until), output::path(path)]);
+    for ReleasedLock { user, expires, path } in locks {
+        table.add([user.clone(), to_local(expires), output::path(path)]);
     }
     table.to_string()
 }

@@ -28,7 +28,7 @@ impl WhyArgs {
 }
 
 fn format_why(response: &WhyResponse) -> String {
-    let WhyResponse { path, placement, rule, rule_number, by, on, files, total_bytes, here_bytes, .. } =
+    let WhyResponse { path, placement, rule, rule_number, by, on, files, total_bytes, local_bytes, .. } =
         response;
     let mut fields = Fields::default();
     fields.add("Path", path);
@@ -40,9 +40,9 @@ fn format_why(response: &WhyResponse) -> String {
         }
         _ => fields.add("Rule", "none applies"),
     }
-    let stored = format!("{} of {} in {}", size(*here_bytes), size(*total_bytes), count(*files, "file"));
+    let stored = format!("{} of {} in {}", size(*local_bytes), size(*total_bytes), count(*files, "file"));
     fields.add("Stored here", stored);
     fields.add("larder pin", format!("would fetch {}", size(response.pin_would_fetch_bytes)));
-    fields.add("larder free", format!("would free {}", size(response.free_would_give_bytes)));
+    fields.add("larder free", format!("would free {}", size(response.freeable_bytes)));
     fields.to_string()
 }

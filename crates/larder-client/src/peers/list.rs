@@ -97,7 +97,7 @@ pub struct PeerStatus {
     /// How many of those requests were focused sync rounds.
     pub rounds: u64,
     /// Why the peer is not currently being used.
-    pub trouble: Option<String>,
+    pub error: Option<String>,
 }
 
 impl Peers {
@@ -258,7 +258,7 @@ impl Peers {
         self.updates.send_replace(());
     }
 
-    /// Replaces the peers, and aborts requests to those that were removed. Returns true if the list is
+    /// Replaces the peers, and aborts requests to removed peers. Returns true if the list is
     /// unchanged.
     fn replace(&self, server: &ApiClient, mut peers: Vec<WirePeer>) -> bool {
         peers.truncate(MAX_PEERS);
@@ -309,6 +309,6 @@ fn peer_status(entry: &Peer) -> PeerStatus {
         requests: entry.stats.requests.load(Ordering::Relaxed),
         rounds: entry.stats.rounds.load(Ordering::Relaxed),
         sent_bytes: entry.stats.sent_bytes.load(Ordering::Relaxed),
-        trouble: entry.unused_reason().map(str::to_owned),
+        error: entry.unused_reason().map(str::to_owned),
     }
 }

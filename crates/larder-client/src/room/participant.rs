@@ -381,8 +381,8 @@ impl<'a> RoomClient<'a> {
         self.send(Method::POST, &self.path(&transfer_path(id, "/progress")), json(&report)).await.map(drop)
     }
 
-    pub(super) fn show_progress(&self, what: String, result: u64, total: u64) {
-        (self.settings.deps.report)(&TaskProgress { what, done: result, total, bytes: true });
+    pub(super) fn show_progress(&self, step: String, result: u64, total: u64) {
+        (self.settings.deps.report)(&TaskProgress { step, done: result, total, bytes: true });
     }
 
     /// Shows a transfer's progress, or why it is stalled.

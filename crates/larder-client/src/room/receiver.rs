@@ -479,7 +479,7 @@ impl Receiver<'_> {
 /// `Denied`, with the reason.
 fn check_not_failed(transfer: &RoomTransfer) -> Result<()> {
     let why = transfer.error.as_deref();
-    if !has_failed(transfer) || transfer.lapsed {
+    if !has_failed(transfer) || transfer.timed_out {
         return Ok(());
     }
     let message =

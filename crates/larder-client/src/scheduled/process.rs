@@ -168,8 +168,8 @@ fn merge_output(outcome: &mut RunOutcome, response: &Value) {
                 .insert(field.to_owned(), response[field].as_object().map_or(0, |paths| paths.len() as u64));
         }
     }
-    if response["what"].is_string() {
-        let parts = [&response["what"], &response["hint"]].map(text);
+    if response["message"].is_string() {
+        let parts = [&response["message"], &response["hint"]].map(text);
         outcome.error = Some(parts.join(": ").trim_end_matches(": ").to_owned());
     }
     for (name, amount) in counts {
@@ -208,9 +208,10 @@ mod tests {
         let failed = json!({ "sent": 3, "conflicts": ["a"], "failed": { "b": "no space", "c": "" } });
         assert_eq!(after(failed), (3, 2, Some("b was not synced: no space".to_owned())));
         assert_eq!(after(json!({ "sent": 1, "conflicts": [], "failed": {} })), (4, 2, None));
-        let error = json!({ "kind": "conflict", "what": "9 files would be deleted", "hint": "check them" });
+        let error =
+            json!({ "kind": "conflict", "message": "9 files would be deleted", "hint": "check them" });
         assert_eq!(after(error).2.as_deref(), Some("9 files would be deleted: check them"));
-        assert_eq!(after(json!({ "what": "offline" })).2.as_deref(), Some("offline"));
+        assert_eq!(after(json!({ "message": "offline" })).2.as_deref(), Some("offline"));
         let warning = json!({ "sent": 0, "failed": {}, "waiting": { "d": "" }, "warnings": ["9 deletions"] });
         assert_eq!(after(warning).2.as_deref(), Some("9 deletions"));
     }

@@ -90,7 +90,7 @@ pub fn download(
     let connection = connect()?;
     let origin = Arc::new(HttpOrigin::new(connect()?, from.project));
     let mut deadline = RetryDeadline::new(options.wait_forever);
-    let show = |what: String| (deps.report)(&TaskProgress { what, done: 0, total: 0, bytes: true });
+    let show = |step: String| (deps.report)(&TaskProgress { step, done: 0, total: 0, bytes: true });
     let begin = || -> Result<(Node, Download<'_>, Target, String)> {
         let node = find(&*origin, &path)?;
         let root = node.manifest_root().ok_or_else(|| not_a_file(&node, &path))?;
@@ -303,8 +303,8 @@ impl Transfer<'_> {
             let done_bytes = self.download.done_bytes();
             let is_paused = self.commands.lock().command == Command::Pause;
             let path = if is_paused { format!("Paused: {}", self.path) } else { self.path.to_owned() };
-            let what = self.stall_reason.lock().clone().unwrap_or(path);
-            (self.deps.report)(&TaskProgress { what, done: done_bytes, total: total_bytes, bytes: true });
+            let step = self.stall_reason.lock().clone().unwrap_or(path);
+            (self.deps.report)(&TaskProgress { step, done: done_bytes, total: total_bytes, bytes: true });
             if update.is_multiple_of(UPDATES_PER_REPORT) {
                 // If the server is unreachable, another report follows soon.
                 let _ = self.report_progress(self.verified_bytes());

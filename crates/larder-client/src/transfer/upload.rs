@@ -150,9 +150,9 @@ impl Upload<'_> {
         self.show(&self.source.path.display().to_string());
     }
 
-    fn show(&self, what: &str) {
+    fn show(&self, step: &str) {
         (self.deps.report)(&TaskProgress {
-            what: what.to_owned(),
+            step: step.to_owned(),
             done: self.sent_bytes.load(Ordering::Relaxed),
             total: self.source.size_bytes(),
             bytes: true,

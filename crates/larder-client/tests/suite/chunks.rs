@@ -200,7 +200,7 @@ fn trailing_bytes_are_never_read_as_the_next_response() {
 fn unusable_responses_are_errors() {
     let head = "HTTP/1.1 200 OK\r\nContent-Type: application/octet-stream\r\nContent-Length: 13\r\n\r\n";
     let page = "HTTP/1.1 502 Bad Gateway\r\nContent-Type: text/html\r\n\r\n<h1>Later</h1>";
-    let problem = r#"{"kind":"not-found","what":"there is no node 7"}"#;
+    let problem = r#"{"kind":"not-found","detail":"there is no node 7"}"#;
     let rejection = "HTTP/1.0 404 Not Found\r\nContent-Type: application/problem+json\r\n\r\n";
     let cases = [
         (page.into(), ErrorKind::Unavailable, false),

@@ -99,7 +99,7 @@ pub(crate) fn lookup(origin: &HttpOrigin) -> Result<bool> {
 #[test]
 fn an_error_keeps_the_code_that_the_server_sent() {
     for (sent, expected) in [("part-damaged", "part-damaged"), ("of-a-later-release", "invalid")] {
-        let body = format!(r#"{{"kind":"invalid","code":"{sent}","params":{{"max":3}},"what":"x"}}"#);
+        let body = format!(r#"{{"kind":"invalid","code":"{sent}","params":{{"max":3}},"detail":"x"}}"#);
         let error = with_response("400 Bad Request", PROBLEM, &[&body], lookup).expect_err("it is rejected");
         assert_eq!(error.code().as_str(), expected);
         assert_eq!(error.params().and_then(|params| params.max), Some(3));
@@ -108,14 +108,14 @@ fn an_error_keeps_the_code_that_the_server_sent() {
 
 #[test]
 fn only_larder_problem_responses_count_as_rejections() {
-    let problem = r#"{"kind":"not-found","what":"there is no node 7"}"#;
+    let problem = r#"{"kind":"not-found","detail":"there is no node 7"}"#;
     let kind = |status, media_type, body: &str| {
         with_response(status, media_type, &[body], lookup).expect_err("a refusal").kind()
     };
     assert_eq!(kind("404 Not Found", PROBLEM, problem), ErrorKind::NotFound);
     assert_eq!(kind("401 Unauthorized", PROBLEM, problem), ErrorKind::Denied);
-    let bug = r#"{"kind":"internal","what":"x"}"#;
-    let later = r#"{"kind":"of-a-later-release","what":"x"}"#;
+    let bug = r#"{"kind":"internal","detail":"x"}"#;
+    let later = r#"{"kind":"of-a-later-release","detail":"x"}"#;
     assert_eq!(kind("500 Internal Server Error", PROBLEM, bug), ErrorKind::Internal);
     assert_eq!(kind("500 Internal Server Error", PROBLEM, later), ErrorKind::Unavailable);
     for status in ["401 Unauthorized", "403 Forbidden", "404 Not Found", "409 Conflict", "302 Found"] {
@@ -270,7 +270,7 @@ fn falls_back_to_an_event_stream_without_websockets() {
 
 #[test]
 fn retry_after_of_a_busy_server_is_returned() {
-    let problem = r#"{"kind":"unavailable","what":"not now"}"#;
+    let problem = r#"{"kind":"unavailable","detail":"not now"}"#;
     for (status, media_type, wait_s) in [
         ("503 Busy\r\nRetry-After: 7", "text/html", Some(7)),
         ("429 Slower\r\nRetry-After: 3", PROBLEM, Some(3)),
@@ -287,7 +287,7 @@ fn retry_after_of_a_busy_server_is_returned() {
 #[test]
 fn unreachable_host_is_distinguished_from_a_busy_server() {
     for elsewhere in [true, false] {
-        let problem = format!(r#"{{"kind":"unavailable","what":"not now","elsewhere":{elsewhere}}}"#);
+        let problem = format!(r#"{{"kind":"unavailable","detail":"not now","elsewhere":{elsewhere}}}"#);
         let error = with_response("503 Busy", PROBLEM, &[problem.as_str()], lookup).expect_err("a refusal");
         assert_eq!(error.is_hosted_elsewhere(), elsewhere);
     }
@@ -392,7 +392,7 @@ fn renewed_tokens_are_used_for_later_requests() {
                 let (status, media_type, body) = if has_new_token {
                     ("200 OK", JSON, r#"{"entries":[],"complete":false}"#)
                 } else {
-                    ("401 Unauthorized", PROBLEM, r#"{"kind":"denied","what":"no such device"}"#)
+                    ("401 Unauthorized", PROBLEM, r#"{"kind":"denied","detail":"no such device"}"#)
                 };
                 let head =
                     format!("HTTP/1.1 {status}\r\nContent-Type: {media_type}\r\nConnection: close\r\n");

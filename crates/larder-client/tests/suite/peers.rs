@@ -153,7 +153,7 @@ fn falls_back_to_the_server_when_a_peer_misbehaves() {
             let config = config.clone();
             let misbehaving = std::thread::spawn(move || serve_chunks(&device, &config, send));
             let peer = fetch_despite_peer(address, &fingerprint);
-            assert_eq!(peer.trouble.as_deref() == Some("sent wrong bytes"), at == 0);
+            assert_eq!(peer.error.as_deref() == Some("sent wrong bytes"), at == 0);
             assert!(peer.requests > 0, "its Bloom filter came too late, so the peer would wait forever");
             misbehaving.join().expect("the reader leaves");
         });
@@ -180,7 +180,7 @@ fn new_certificate_does_not_lift_a_ban() {
             start_peer(origin, |device, config| serve_chunks(device, config, send_wrong));
             assert_eq!(fetch(origin).expect("the server responds"), [Some(Bytes::from("hello")), None]);
             let liar = origin.peers().status().devices.remove(0);
-            assert_eq!((liar.requests, liar.trouble.as_deref()), (1, Some("sent wrong bytes")));
+            assert_eq!((liar.requests, liar.error.as_deref()), (1, Some("sent wrong bytes")));
         }
     };
     with_retries(|| with_server(serve_twice, fetch_twice));
@@ -234,7 +234,7 @@ fn focused_sync_rejects_forged_slices() {
     let [first, second, end] = [file.encrypt(b"first"), file.encrypt(b"second"), file.final_frame()];
     with_retries(|| {
         let (slices, honest) = sync_with(&root, [&first, &second, &end]);
-        assert_eq!((slices, honest.trouble), (vec![Bytes::from("first"), Bytes::from("second")], None));
+        assert_eq!((slices, honest.error), (vec![Bytes::from("first"), Bytes::from("second")], None));
     });
     // In order, the slice is unencrypted, encrypted for another file, and not part of this file. In the last
     // case, the final frame has the wrong root hash.
@@ -248,7 +248,7 @@ fn focused_sync_rejects_forged_slices() {
         with_retries(|| {
             let (slices, liar) = sync_with(&root, [&first, slice, end]);
             assert_eq!(slices, [Bytes::from("first")]);
-            assert_eq!((liar.rounds, liar.trouble.as_deref()), (1, Some("sent wrong bytes")));
+            assert_eq!((liar.rounds, liar.error.as_deref()), (1, Some("sent wrong bytes")));
         });
     }
 }
@@ -257,7 +257,7 @@ fn focused_sync_rejects_forged_slices() {
 fn chunks_come_from_the_server_if_no_peer_is_reached() {
     // Nothing listens on this port.
     let address = ([127, 0, 0, 1], 1).into();
-    with_retries(|| assert!(fetch_despite_peer(address, &"ab".repeat(32)).trouble.is_some()));
+    with_retries(|| assert!(fetch_despite_peer(address, &"ab".repeat(32)).error.is_some()));
 }
 
 #[test]

@@ -96,7 +96,7 @@ fn restore_and_check(
     backup: &DriveBackup,
     progress: &dyn Fn(TaskProgress),
 ) -> Result<DrillResponse> {
-    let report_step = |what: &str| progress(TaskProgress { what: what.into(), ..TaskProgress::default() });
+    let report_step = |step: &str| progress(TaskProgress { step: step.into(), ..TaskProgress::default() });
     let started = Instant::now();
     report_step("Restoring");
     let restored =

@@ -41,17 +41,17 @@ pub struct BackupResponse {
     /// For a point-in-time view, the time that it shows.
     pub view_of: Option<String>,
     /// The backup's epoch, which increases whenever another server takes over the drive.
-    pub generation: u32,
+    pub epoch: u32,
     /// True if the drive can be restored from the backup.
     pub is_complete: bool,
     /// The backup interval, in seconds.
-    pub lag_s: u64,
+    pub interval_s: u64,
     /// Age of the oldest byte that is not yet backed up, in seconds.
-    pub late_s: u64,
+    pub lag_s: u64,
     /// Bytes that are not yet backed up.
     pub unsent_bytes: u64,
     /// Bytes in the bucket that the current drive needs.
-    pub copied_bytes: u64,
+    pub current_bytes: u64,
     /// Bytes in the bucket that only older restore points need.
     pub kept_bytes: u64,
     /// Bytes that the log occupies on the local disk.
@@ -75,7 +75,7 @@ pub enum Role {
     #[default]
     Unknown,
     /// The server is the primary, and backs up its changes.
-    Owner,
+    Primary,
     /// Another server has taken over the drive.
     Replaced,
     /// The server shows a point-in-time view.
@@ -90,7 +90,7 @@ impl BackupResponse {
         let interval_s = (deps.settings.interval_ns / SECOND_NS).max(1) as u64;
         let (role, replaced_by) = match status.role {
             BackupRole::Unknown => (Role::Unknown, None),
-            BackupRole::Primary => (Role::Owner, None),
+            BackupRole::Primary => (Role::Primary, None),
             BackupRole::Replaced { host } => (Role::Replaced, Some(host)),
             BackupRole::Detached => (Role::View, None),
         };
@@ -101,12 +101,12 @@ impl BackupResponse {
             role,
             replaced_by,
             view_of: record.view.as_ref().map(|view| view.as_of.clone()),
-            generation: status.epoch,
+            epoch: status.epoch,
             is_complete: status.is_complete,
-            lag_s: interval_s,
-            late_s: (status.lag_ns / SECOND_NS).max(0) as u64,
+            interval_s,
+            lag_s: (status.lag_ns / SECOND_NS).max(0) as u64,
             unsent_bytes: status.unsent_bytes,
-            copied_bytes: status.current_bytes,
+            current_bytes: status.current_bytes,
             kept_bytes: status.retained_bytes,
             local_bytes: status.local_bytes,
             oldest: status.oldest_restore_point.map(rfc3339),
@@ -118,7 +118,7 @@ impl BackupResponse {
 
     /// Returns true if changes have been waiting much longer than the backup interval.
     pub fn is_late(&self) -> bool {
-        matches!(self.role, Role::Unknown | Role::Owner) && self.late_s > self.lag_s + LATE_THRESHOLD_S
+        matches!(self.role, Role::Unknown | Role::Primary) && self.lag_s > self.interval_s + LATE_THRESHOLD_S
     }
 
     /// Returns true if the backup is healthy and needs no attention from an admin.

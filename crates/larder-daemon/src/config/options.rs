@@ -283,15 +283,9 @@ pub struct MountOptions {
 /// Policies for a mount of a server's project. Policies that are not given keep their current values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Args, Serialize, Deserialize)]
 pub struct MountPolicy {
-    /// What happens when an application reads a file whose fetch is paused: "go" fetches the data anyway, and
-    /// "wait" blocks until the fetch is resumed, for up to --reader-deadline seconds [default: go]
-    #[arg(
-        long,
-        value_enum,
-        value_name = "go|wait",
-        hide_possible_values = true,
-        env = "LARDER_PAUSED_READS"
-    )]
+    /// What happens when an application reads a file whose fetch is paused: "fetch" downloads the data anyway,
+    /// and "wait" blocks until the fetch is resumed, for up to --reader-deadline seconds [default: fetch]
+    #[arg(long, value_enum, value_name = "POLICY", hide_possible_values = true, env = "LARDER_PAUSED_READS")]
     #[arg(help_heading = "Mount options")]
     pub paused_reads: Option<PausedReads>,
     /// How to resolve files that changed both here and on the server: keep-both (save the local version as a
@@ -307,7 +301,9 @@ pub struct MountPolicy {
 #[serde(rename_all = "kebab-case")]
 pub enum PausedReads {
     /// Fetch the data anyway
-    Go,
+    #[value(alias = "go")]
+    #[serde(alias = "go")]
+    Fetch,
     /// Wait until the fetch is resumed, for up to --reader-deadline seconds
     Wait,
 }

@@ -46,11 +46,11 @@ pub fn execute(opened: &OpenDrive, request: BackupRequest, progress: &dyn Fn(Tas
         Error::not_found("this drive has no backup")
             .with_hint("start one with `larder up --backup s3://BUCKET/PREFIX`")
     })?;
-    let report_step = |what: &str| progress(TaskProgress { what: what.into(), ..TaskProgress::default() });
+    let report_step = |step: &str| progress(TaskProgress { step: step.into(), ..TaskProgress::default() });
     let unchanged = BackupChangeResponse::default();
     match request {
         BackupRequest::Status => encode(Ok(BackupResponse::read(opened))),
-        BackupRequest::Send => {
+        BackupRequest::Run => {
             report_step("Sending");
             encode(backup.flush().map(|()| BackupResponse::read(opened)))
         }
@@ -63,7 +63,7 @@ pub fn execute(opened: &OpenDrive, request: BackupRequest, progress: &dyn Fn(Tas
             }
             result => result,
         }),
-        BackupRequest::Evict => {
+        BackupRequest::Offload => {
             report_step("Offloading");
             encode(
                 backup
@@ -99,7 +99,7 @@ fn verify(backup: &LogBackup, progress: &dyn Fn(TaskProgress)) -> Result<VerifyR
 
 /// Returns a callback that adds a byte count to `done` and reports progress. `total` is 0 if unknown.
 fn progress_counter(
-    what: &'static str,
+    step: &'static str,
     done: &mut u64,
     total: u64,
     progress: &dyn Fn(TaskProgress),
@@ -107,6 +107,6 @@ fn progress_counter(
     move |bytes| {
         *done += bytes;
         let total = if total == 0 { 0 } else { total.max(*done) };
-        progress(TaskProgress { what: what.into(), done: *done, total, bytes: true });
+        progress(TaskProgress { step: step.into(), done: *done, total, bytes: true });
     }
 }

@@ -367,12 +367,12 @@ fn response(
             ControlReply::Event(event) if on_event(&event) => {}
             ControlReply::Event(_) => return Ok(Value::Null),
             ControlReply::Done(value) => return Ok(value),
-            ControlReply::Failed { kind, code, what, mut hint } => {
+            ControlReply::Failed { kind, code, message, mut hint } => {
                 if code == Some(ErrorCode::UnknownCommand) {
                     hint = Some(RESTART_HINT.to_owned());
                 }
                 let kind = parse_error_kind(&kind);
-                let error = Error::new(kind, what).with_code(code.unwrap_or(kind.into()));
+                let error = Error::new(kind, message).with_code(code.unwrap_or(kind.into()));
                 return Err(match hint {
                     Some(hint) => error.with_hint(hint),
                     None => error,
@@ -410,7 +410,8 @@ mod tests {
 
     #[test]
     fn unknown_command_suggests_a_restart() {
-        let rejection = r#"{"failed":{"kind":"invalid","code":"unknown-command","what":"unknown variant"}}"#;
+        let rejection =
+            r#"{"failed":{"kind":"invalid","code":"unknown-command","message":"unknown variant"}}"#;
         let error =
             response(rejection.as_bytes(), &|_| {}, &mut |_| true).expect_err("the request is rejected");
         assert_eq!(error.hint(), Some(RESTART_HINT));

@@ -73,7 +73,7 @@ pub struct PushEvent {
     /// Bytes sent since the process started.
     pub sent_bytes: u64,
     /// Why the changes cannot currently be sent, if there is a problem.
-    pub trouble: Option<String>,
+    pub error: Option<String>,
 }
 
 /// One client's event subscription: a bounded queue that commits fill and [`send_events`] drains.
@@ -218,7 +218,7 @@ impl ReportedState {
             );
         }
         if let Ok(PushStatus { entries, sent_bytes, stall_reason, .. }) = sync.pusher.status() {
-            let push = Some(PushEvent { changes: entries, sent_bytes, trouble: stall_reason });
+            let push = Some(PushEvent { changes: entries, sent_bytes, error: stall_reason });
             if push != self.push {
                 events.extend(push.clone().map(DriveEvent::Push));
                 self.push = push;

@@ -130,7 +130,7 @@ pub struct TransferResponse {
     /// The rate limit set by the user, if any.
     pub limit_bytes_per_s: Option<u64>,
     /// The reason for the failure, if the fetch failed.
-    pub why: Option<String>,
+    pub reason: Option<String>,
     /// The same progress again, under the field names that older interfaces use, for compatibility with other
     /// applications.
     #[serde(flatten, skip_deserializing)]
@@ -144,7 +144,7 @@ pub struct FetchCauseResponse {
     /// Path of the file, or its node ID if the file is now hidden.
     pub path: String,
     /// The reason, as shown to users.
-    pub why: String,
+    pub reason: String,
     /// Name of the process that read the file.
     pub process: Option<String>,
     /// PID of that process.
@@ -227,7 +227,7 @@ pub fn causes(drive: &Drive, root: &DrivePath) -> Result<Vec<FetchCauseResponse>
         };
         Some(FetchCauseResponse {
             path: path.map_or_else(|| format!("node {}", cause.file), |path| path.to_string()),
-            why: reason.to_owned(),
+            reason: reason.to_owned(),
             process: process.map(|process| process.name.clone()),
             pid: process.map(|process| process.pid),
             bytes: cause.bytes,
@@ -259,6 +259,6 @@ pub fn progress(drive: &Drive, file: &FileFetch) -> TransferResponse {
         left_s: file.progress.time_remaining().map(|left| left.as_secs()),
         ttl_s: file.ttl.map(|ttl| ttl.as_secs_f64()),
         limit_bytes_per_s: file.limit_bytes_per_s,
-        why: file.error.clone(),
+        reason: file.error.clone(),
     }
 }

@@ -114,8 +114,8 @@ impl RequestHandler {
                 }
                 encode(Ok(response))
             }
-            ControlRequest::Order { order, scope } => {
-                let result = fetches::order(drive, order, scope);
+            ControlRequest::Transfer { command, scope } => {
+                let result = fetches::order(drive, command, scope);
                 // The resumed transfers may include pushes to the server.
                 opened.sync().into_iter().for_each(|sync| sync.pusher.retry_now());
                 encode(result)
@@ -135,7 +135,7 @@ impl RequestHandler {
             ControlRequest::Free { path } => encode(residency::free(opened, &DrivePath::parse(path)?)),
             ControlRequest::Metrics => encode(self.metrics()),
             ControlRequest::Limit { who, limits, link } => encode(self.update_limits(who, &limits, link)),
-            ControlRequest::Mount { source, dir, options, ways: policy } => {
+            ControlRequest::Mount { source, dir, options, policy } => {
                 encode(self.mount(source, dir, &options, policy))
             }
             ControlRequest::Remount { dir, options } => encode(self.remount(dir, &options)),
@@ -228,9 +228,9 @@ impl RequestHandler {
             return Err(not_mounted_error(&dir));
         }
         if !self.should_exit() {
-            return Ok(Unmounted { dir, ending: None, unsent: UnsentFiles::default() });
+            return Ok(Unmounted { dir, exiting_pid: None, unsent: UnsentFiles::default() });
         }
-        Ok(Unmounted { dir, ending: Some(std::process::id()), unsent: self.push_before_exit()? })
+        Ok(Unmounted { dir, exiting_pid: Some(std::process::id()), unsent: self.push_before_exit()? })
     }
 
     /// Pushes unsent changes to the server before this process exits, and returns the files that are still

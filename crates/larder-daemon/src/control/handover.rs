@@ -31,7 +31,7 @@ pub enum Handover {
 /// # Errors
 /// `Invalid` for an unknown option, and errors from mounting.
 pub fn prepare(stream: &UnixStream, request: &ControlRequest) -> Result<Handover> {
-    let ControlRequest::Mount { source, dir, options, ways } = request else {
+    let ControlRequest::Mount { source, dir, options, policy } = request else {
         return Ok(Handover::NotNeeded);
     };
     let (server_pid, server_uid) =
@@ -43,7 +43,7 @@ pub fn prepare(stream: &UnixStream, request: &ControlRequest) -> Result<Handover
     let options: Vec<String> = options.iter().cloned().chain(["default_permissions".into()]).collect();
     let mut all_options = options.clone();
     if options.iter().any(|option| option == REPLACE_DEAD_OPTION) {
-        // A dead mount is being replaced. The given options are those of the drive's first mount point, so
+        // A dead mount is being replaced. The given options belong to the drive's first mount point, so
         // add any restrictions that this mount point had of its own.
         all_options.extend(mount_table::find_at(dir)?.iter().flat_map(MountEntry::remount_options));
     }
@@ -58,7 +58,7 @@ pub fn prepare(stream: &UnixStream, request: &ControlRequest) -> Result<Handover
     let remount_args =
         vec!["mount".into(), "-o".into(), OsString::from(all_options.join(",")), source.into()];
     let (passed, dir) = PassedMount::mount(MountRequest { server_pid, dir, options: &parsed, remount_args })?;
-    let request = ControlRequest::Mount { source: source.clone(), dir, options, ways: *ways };
+    let request = ControlRequest::Mount { source: source.clone(), dir, options, policy: *policy };
     Ok(Handover::NewMount(passed, request))
 }
 
@@ -68,8 +68,7 @@ pub fn prepare(stream: &UnixStream, request: &ControlRequest) -> Result<Handover
 /// `Invalid` if `request` is not a mount request, or if the mount is writable but the drive is read-only
 /// here. Also errors from serving the mount.
 pub fn accept(handler: &RequestHandler, passed: PassedMount, request: ControlRequest) -> Result<MountPoint> {
-    let (ControlRequest::Mount { source, dir, options, ways: policy }, Some(mounts)) =
-        (request, handler.mounts())
+    let (ControlRequest::Mount { source, dir, options, policy }, Some(mounts)) = (request, handler.mounts())
     else {
         return Err(Error::invalid("a mount was passed with a request that does not accept one"));
     };

@@ -43,7 +43,7 @@ pub struct LimitsResponse {
     pub link: Option<NetworkMode>,
     /// Why a mirror's last attempt to reach its server failed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub server_trouble: Option<String>,
+    pub server_error: Option<String>,
 }
 
 impl LimitsResponse {
@@ -107,8 +107,8 @@ impl RequestHandler {
         let table = self.limiter_or_temporary()?.table();
         let sync = self.opened().sync();
         let link = sync.map(RemoteSession::network_mode);
-        let server_trouble = sync.and_then(RemoteSession::connection_error);
-        Ok(LimitsResponse { link, server_trouble, ..LimitsResponse::from_table(&table, account) })
+        let server_error = sync.and_then(RemoteSession::connection_error);
+        Ok(LimitsResponse { link, server_error, ..LimitsResponse::from_table(&table, account) })
     }
 
     /// Updates limits, and returns the resulting limits for `account`, or all limits if `account` is `None`.

@@ -59,9 +59,9 @@ pub enum ControlRequest {
         limit_bytes_per_s: Option<u64>,
     },
     /// Pause, resume or cancel transfers.
-    Order {
+    Transfer {
         /// The action to take.
-        order: FetchCommand,
+        command: FetchCommand,
         /// The transfers that the action applies to.
         scope: TransferScope<Vec<u8>>,
     },
@@ -130,7 +130,7 @@ pub enum ControlRequest {
         /// Mount options, as in mount(8).
         options: Vec<String>,
         /// The mount policies that the user specified.
-        ways: MountPolicy,
+        policy: MountPolicy,
     },
     /// Validate new options for one of this process's mounts.
     Remount {
@@ -204,13 +204,13 @@ pub enum BackupRequest {
     /// Show the status of the backup.
     Status,
     /// Back up all pending changes now.
-    Send,
+    Run,
     /// Check the objects in the bucket, and re-upload damaged ones from the local disk where possible.
     Verify,
     /// Test the backup by restoring it into a temporary directory and reading a sample of files.
     Drill,
     /// Offload backed-up data from the local disk.
-    Evict,
+    Offload,
     /// Delete expired objects from the bucket. Without `force`, at most a tenth of the backup is deleted.
     Prune {
         /// Whether to delete more than a tenth of the backup if that much has expired.
@@ -241,7 +241,7 @@ pub struct Unmounted {
     #[serde(serialize_with = "json_path::shown")]
     pub dir: PathBuf,
     /// The process's PID, if it is exiting because this was its last mount.
-    pub ending: Option<u32>,
+    pub exiting_pid: Option<u32>,
     /// The files that have not reached the server, if the process is exiting.
     #[serde(default)]
     pub unsent: UnsentFiles,
@@ -265,7 +265,7 @@ pub enum ControlReply {
         #[serde(default, deserialize_with = "ErrorCode::deserialize_known")]
         code: Option<ErrorCode>,
         /// Error message.
-        what: String,
+        message: String,
         /// Advice for the user.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         hint: Option<String>,
@@ -280,7 +280,7 @@ impl ControlReply {
             Err(error) => ControlReply::Failed {
                 kind: error.kind().as_str().to_owned(),
                 code: Some(error.code()),
-                what: error.to_string(),
+                message: error.to_string(),
                 hint: error.hint().map(str::to_owned),
             },
         }
@@ -345,7 +345,7 @@ mod tests {
                 matches!(parsed, ControlRequest::Umount { dir: parsed_dir } if parsed_dir == dir),
                 "{line}"
             );
-            let response = Unmounted { dir, ending: None, unsent: UnsentFiles::default() };
+            let response = Unmounted { dir, exiting_pid: None, unsent: UnsentFiles::default() };
             assert!(
                 serde_json::to_value(&response).is_ok_and(|response| response["dir"].is_string()),
                 "{line}"

@@ -32,11 +32,11 @@ pub struct WhyResponse {
     /// Total size of those files.
     pub total_bytes: u64,
     /// How many of those bytes are on this device.
-    pub here_bytes: u64,
+    pub local_bytes: u64,
     /// The number of bytes that pinning the path would fetch.
     pub pin_would_fetch_bytes: u64,
     /// The number of bytes that `larder free` would free.
-    pub free_would_give_bytes: u64,
+    pub freeable_bytes: u64,
 }
 
 /// The response to `larder free`.
@@ -72,9 +72,9 @@ pub fn why(opened: &OpenDrive, path: &DrivePath) -> Result<WhyResponse> {
         on: device_rules.record.on.clone(),
         files,
         total_bytes,
-        here_bytes: local_bytes,
+        local_bytes,
         pin_would_fetch_bytes: total_bytes - local_bytes,
-        free_would_give_bytes: if is_pinned { 0 } else { local_bytes },
+        freeable_bytes: if is_pinned { 0 } else { local_bytes },
     })
 }
 

@@ -43,7 +43,7 @@ pub struct StatusResponse {
     /// The fingerprint of the server's certificate, if it uses TLS.
     pub fingerprint: Option<String>,
     /// When the certificate expires. `None` if that is later than 2262, the limit of a [`Timestamp`].
-    pub certificate_end: Option<String>,
+    pub certificate_expires: Option<String>,
     /// The mount points that the process serves.
     #[serde(serialize_with = "json_path::all_shown")]
     pub mounts: Vec<PathBuf>,
@@ -66,10 +66,10 @@ pub struct StatusResponse {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server: Option<ServerResponse>,
     /// The changes that a mirror has not sent to its server yet.
-    pub not_sent: Option<UnsentChanges>,
+    pub unsent: Option<UnsentChanges>,
     /// Why a mirror is temporarily rejecting changes.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub refuses_changes: Option<String>,
+    pub write_error: Option<String>,
     /// The local folder that a mirror publishes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub published: Option<PublishStatus>,
@@ -110,11 +110,10 @@ pub struct UnsentChanges {
     /// Number of unsent changes.
     pub changes: u64,
     /// Why the changes cannot currently be sent, if there is a problem.
-    pub trouble: Option<String>,
+    pub error: Option<String>,
     /// Bytes sent since the process started.
     pub sent_bytes: u64,
     /// Number of changes that the server rejected and that were then resolved, since the process started.
-    #[serde(rename = "refused")]
     pub rejected: u64,
     /// How many of the rejected changes were recorded as conflicts.
     pub conflicts: u64,
@@ -146,7 +145,7 @@ pub enum PathStatus {
         /// The file's state, as shown to users.
         state: String,
         /// Why the file could not be stored.
-        why: String,
+        reason: String,
     },
 }
 
@@ -179,11 +178,11 @@ pub struct StoredPath {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct LocalAvailability {
     /// Bytes on this device.
-    pub here_bytes: u64,
+    pub local_bytes: u64,
     /// Percentage of the file that is on this device. Only reaches 100 when the file is complete.
-    pub here_percent: u64,
+    pub local_percent: u64,
     /// Number of contiguous ranges.
-    pub here_ranges: u64,
+    pub local_ranges: u64,
 }
 
 /// A lock on a path.
@@ -195,7 +194,7 @@ pub struct LockResponse {
     /// True for a shared lock, which others can hold at the same time.
     pub shared: bool,
     /// When the lock expires.
-    pub until: String,
+    pub expires: String,
 }
 
 /// The attributes of a file or folder.
@@ -247,14 +246,14 @@ impl RequestHandler {
         let usage = self.drive().quota().usage_for(Audience::Payer)?;
         let daemon = self.daemon();
         let tls = daemon.and_then(|daemon| daemon.tls.as_ref());
-        let certificate_end = tls.and_then(|tls| tls.validity()).map(|validity| validity.end);
+        let certificate_expires = tls.and_then(|tls| tls.validity()).map(|validity| validity.end);
         Ok(StatusResponse {
             running: daemon.is_some(),
             pid: daemon.map(|_| std::process::id()),
             url: daemon.and_then(|daemon| daemon.url.clone()),
             public_url: daemon.and_then(|daemon| daemon.public_url.clone()),
             fingerprint: tls.map(|tls| tls.fingerprint()),
-            certificate_end: certificate_end.filter(|end| *end < Timestamp(i64::MAX)).map(rfc3339),
+            certificate_expires: certificate_expires.filter(|end| *end < Timestamp(i64::MAX)).map(rfc3339),
             mounts: daemon.map(|daemon| daemon.mounts.list()).unwrap_or_default(),
             hidden: daemon.and_then(|daemon| daemon.mounts.hidden()),
             data: self.opened().data().to_owned(),
@@ -266,8 +265,8 @@ impl RequestHandler {
                 url: sync.server().to_owned(),
                 synced: sync.synced_at().map(rfc3339),
             }),
-            not_sent: self.not_sent()?,
-            refuses_changes: self.opened().sync().and_then(RemoteSession::id_grant_error),
+            unsent: self.unsent()?,
+            write_error: self.opened().sync().and_then(RemoteSession::id_grant_error),
             published: self.opened().sync().and_then(RemoteSession::published),
             peers: self.opened().sync().and_then(RemoteSession::peers),
             not_stored: self.not_stored(),
@@ -288,12 +287,12 @@ impl RequestHandler {
         (!lines.is_empty()).then_some(lines)
     }
 
-    fn not_sent(&self) -> Result<Option<UnsentChanges>> {
+    fn unsent(&self) -> Result<Option<UnsentChanges>> {
         let Some(sync) = self.opened().sync() else { return Ok(None) };
         let status = sync.pusher.status()?;
         Ok(Some(UnsentChanges {
             changes: status.entries,
-            trouble: status.stall_reason,
+            error: status.stall_reason,
             sent_bytes: status.sent_bytes,
             rejected: status.resolved,
             conflicts: status.conflicts,
@@ -315,8 +314,8 @@ impl RequestHandler {
             .sync()
             .ok_or_else(|| Error::invalid("this is not a mount of a server's project"))?;
         if wait.is_zero() {
-            // Send changes now, even those that would normally be delayed. This is what distinguishes `larder
-            // push` from `larder status`, which only reports them.
+            // Send changes now, even changes that would normally be delayed. This is what distinguishes
+            // `larder push` from `larder status`, which only reports them.
             let started = tick();
             while sync.pusher.flush(FLUSH_TIMEOUT)? && self.daemon().is_none() {
                 if tick().since(started) >= STANDALONE_PUSH_TIMEOUT {
@@ -334,7 +333,7 @@ impl RequestHandler {
             let reason = status.stall_reason.unwrap_or_else(|| "timed out".into());
             return Err(Error::unavailable(format!("{} not sent: {reason}", changes_are(status.entries))));
         }
-        Ok(PushResponse { unsent: self.not_sent()?.unwrap_or_default(), not_stored: self.not_stored() })
+        Ok(PushResponse { unsent: self.unsent()?.unwrap_or_default(), not_stored: self.not_stored() })
     }
 
     /// Returns the status of a path.
@@ -353,7 +352,7 @@ impl RequestHandler {
         let locks = locks.map(|lock| LockResponse {
             user: lock.user,
             shared: lock.shared,
-            until: rfc3339(lock.expires),
+            expires: rfc3339(lock.expires),
         });
         let residency = drive.contents().residency(&node)?;
         let state = match drive.local_state(&node)?.0 {
@@ -365,9 +364,9 @@ impl RequestHandler {
             }
         };
         let availability = LocalAvailability {
-            here_bytes: residency.bytes,
-            here_percent: percent_of(residency.bytes, node.size_bytes()),
-            here_ranges: residency.ranges,
+            local_bytes: residency.bytes,
+            local_percent: percent_of(residency.bytes, node.size_bytes()),
+            local_ranges: residency.ranges,
         };
         Ok(PathStatus::Stored(Box::new(StoredPath {
             path: path.to_string(),
@@ -391,8 +390,8 @@ impl RequestHandler {
         let unsaved = self.drive().unsaved().list().into_iter();
         let mut found = unsaved
             .filter(|(id, _)| self.drive().path_of(*id).is_ok_and(|unsaved_path| unsaved_path == *path));
-        let Some((_, why)) = found.next() else { return Err(not_found) };
-        Ok(PathStatus::Unsaved { path: path.to_string(), state: NOT_STORED.to_owned(), why })
+        let Some((_, reason)) = found.next() else { return Err(not_found) };
+        Ok(PathStatus::Unsaved { path: path.to_string(), state: NOT_STORED.to_owned(), reason })
     }
 }
 

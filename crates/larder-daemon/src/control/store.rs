@@ -34,7 +34,7 @@ pub struct GcResponse {
     /// Number of manifest pages that could not be read. If this is nonzero, no chunks are deleted.
     pub unread_pages: u64,
     /// Additional free disk space needed before more can be reclaimed, in bytes. 0 if there is enough.
-    pub lacking_bytes: u64,
+    pub shortfall_bytes: u64,
     /// How much the log shrank, in bytes.
     pub freed_bytes: u64,
 }
@@ -56,7 +56,7 @@ pub struct ScrubResponse {
     /// Number of damaged records found in the log.
     pub damaged_records: u64,
     /// Number of index entries from damaged records that were appended to the log again.
-    pub restated: u64,
+    pub rewritten_entries: u64,
     /// Number of index entries from damaged records that could not be recovered.
     pub lost: u64,
     /// A message that lists the log segments that are missing, if any.
@@ -130,7 +130,7 @@ impl From<GcReport> for GcResponse {
             segments: garbage.segments,
             moved_bytes: garbage.moved_bytes,
             unread_pages: garbage.unreadable_pages,
-            lacking_bytes: garbage.shortfall_bytes,
+            shortfall_bytes: garbage.shortfall_bytes,
             freed_bytes,
         }
     }
@@ -156,7 +156,7 @@ impl ScrubResponse {
             damaged_chunks,
             unreadable_chunks: stats.unreadable,
             damaged_records: stats.damaged_records,
-            restated: stats.recovered,
+            rewritten_entries: stats.recovered,
             lost: stats.lost,
             missing_segments: stats.missing_segments,
             damaged,
@@ -259,7 +259,8 @@ mod tests {
 
     #[test]
     fn a_scrub_succeeds_only_if_all_data_is_intact() {
-        let intact = ScrubResponse { chunks: 7, damaged_chunks: 1, restated: 2, ..ScrubResponse::default() };
+        let intact =
+            ScrubResponse { chunks: 7, damaged_chunks: 1, rewritten_entries: 2, ..ScrubResponse::default() };
         assert!(intact.problem().is_none(), "no file uses the chunk, and the records are repaired");
         let missing_segments = Some("a segment is missing".to_owned());
         for (response, kind) in [

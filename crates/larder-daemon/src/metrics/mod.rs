@@ -74,7 +74,7 @@ impl Metrics {
         if let Some(validity) = self.tls.as_ref().and_then(|tls| tls.validity()) {
             let help = "Expiry time of the server's certificate, as a Unix timestamp";
             let end_s = u64::try_from(validity.end.secs()).unwrap_or(0);
-            gauge(&mut registry, "certificate_end_timestamp_seconds", help, end_s);
+            gauge(&mut registry, "certificate_expiry_timestamp_seconds", help, end_s);
         }
         register_mounts(&mut registry, &self.mounts);
         self.register_store(&mut registry, usage);
@@ -137,7 +137,7 @@ fn register_backup(registry: &mut Registry, status: &BackupStatus) {
         ("backup_complete", "1 if the drive can be restored from its backup", status.is_complete.into()),
         ("backup_failing", "1 if the last backup attempt failed", status.error.is_some().into()),
         ("backup_replaced", "1 if another server has taken over the drive", is_replaced.into()),
-        ("backup_late_seconds", "Age of the oldest change that is not backed up yet", lag_s),
+        ("backup_lag_seconds", "Age of the oldest change that is not backed up yet", lag_s),
         ("backup_unsent_bytes", "Bytes that are not backed up yet", status.unsent_bytes),
         (
             "backup_stored_bytes",
@@ -256,7 +256,7 @@ fn register_mounts(registry: &mut Registry, mounts: &RequestMetrics) {
     let mut errors = Vec::new();
     for (op, stats) in mounts.operations() {
         durations.push(([("op", op)], Durations(stats.durations.counts())));
-        for (kind, count) in [("refused", &stats.rejected), ("failed", &stats.failed)] {
+        for (kind, count) in [("rejected", &stats.rejected), ("failed", &stats.failed)] {
             let count = count.load(Ordering::Relaxed);
             errors.extend((count > 0).then(|| ([("op", op), ("kind", kind)], ConstCounter::new(count))));
         }

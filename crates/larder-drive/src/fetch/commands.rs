@@ -164,9 +164,9 @@ pub struct FetchSummary {
     /// Total bytes missing from those files.
     pub missing_bytes: u64,
     /// Files that are already fully local.
-    pub here_files: u64,
+    pub local_files: u64,
     /// Total local bytes across all files.
-    pub here_bytes: u64,
+    pub local_bytes: u64,
 }
 
 impl Fetcher {
@@ -288,9 +288,9 @@ impl IncompleteFiles {
             return Ok(());
         };
         let file_survey = survey(chunks, root, None)?;
-        self.summary.here_bytes += file_survey.local.bytes;
+        self.summary.local_bytes += file_survey.local.bytes;
         if file_survey.missing.is_empty() {
-            self.summary.here_files += 1;
+            self.summary.local_files += 1;
         } else if self
             .files_to_request
             .insert(node.id, Some((file_survey.total, file_survey.local)))

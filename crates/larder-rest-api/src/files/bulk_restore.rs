@@ -125,7 +125,7 @@ pub(crate) fn restore(call: &ApiCall) -> HandlerResult {
     let problem = |(path, error): &(DrivePath, larder_core::Error)| RestoreProblem {
         path: path.to_text(),
         code: error.code().as_str().to_owned(),
-        what: error.message().to_owned(),
+        message: error.message().to_owned(),
     };
     Ok(Reply::ok(&RestoredFiles {
         restored: restored.paths.len() as u64,

@@ -14,7 +14,7 @@ use crate::values::entry::FileDescriber;
 use larder_api_common::Query;
 use larder_core::{Error, NodeId, existing};
 use larder_drive::{Drive, Lock};
-use larder_rest_proto::{EndedLock, EndedLocks, time};
+use larder_rest_proto::{ReleasedLock, ReleasedLocks, time};
 use larder_services::ProjectAction;
 
 /// The lifetime of a lock, in seconds.
@@ -76,14 +76,14 @@ pub(crate) fn break_all_on_drive(call: &DriveCall<'_>) -> HandlerResult {
         // The file may have several names, so prefer the requested path.
         let lock_path = if lock.root == node { None } else { call.drive.path_of(lock.root).ok() };
         let path = lock_path.as_ref().unwrap_or(&path).to_text();
-        EndedLock { user: lock.user, until: time::rfc3339(lock.expires), path }
+        ReleasedLock { user: lock.user, expires: time::rfc3339(lock.expires), path }
     });
     let mut text_bytes = 0;
     let locks = broken.take_while(|lock| {
         text_bytes += ENTRY_BYTES + lock.path.len();
         text_bytes <= call.page_bytes()
     });
-    Ok(Reply::ok(&EndedLocks { locks: locks.collect() }))
+    Ok(Reply::ok(&ReleasedLocks { locks: locks.collect() }))
 }
 
 /// Returns the lock that `user` holds on a file, if it is of the kind that lets all of that user's clients

@@ -74,7 +74,7 @@ pub(crate) struct FileProblem {
     /// The cause of the error. See `ErrorCode`.
     code: String,
     /// The human-readable message.
-    what: String,
+    message: String,
 }
 
 impl FileResult {
@@ -89,8 +89,8 @@ impl FileResult {
         if matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::Internal) {
             tracing::warn!(op = ?delta.op, path = delta.path, %error, "file change failed");
         }
-        let WireProblem { status, kind, code, what, .. } = Failure::from(error).into_problem();
-        let problem = Some(FileProblem { kind, code, what });
+        let WireProblem { status, kind, code, detail, .. } = Failure::from(error).into_problem();
+        let problem = Some(FileProblem { kind, code, message: detail });
         Self { status, version: None, path: None, id: None, deleted_id: None, problem }
     }
 }

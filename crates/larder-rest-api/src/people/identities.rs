@@ -33,7 +33,7 @@ pub(crate) struct LinkedLogin {
     label: String,
     /// When the identity was linked.
     #[schema(format = DateTime)]
-    made: String,
+    created_at: String,
 }
 
 /// Returns the provider.
@@ -48,7 +48,7 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let identities = call.services.records().user(&call.require_caller()?.user)?.record.identities;
     let to_entry = |linked: LinkedIdentity| {
         let LinkedIdentity { id, issuer, label, linked_at, .. } = linked;
-        Ok(LinkedLogin { id, issuer, label, made: time::rfc3339(linked_at) })
+        Ok(LinkedLogin { id, issuer, label, created_at: time::rfc3339(linked_at) })
     };
     let key = |linked: &LinkedIdentity| key_by_time(linked.linked_at, &linked.id);
     PageRequest::from_call(call, "")?.fill_from(identities, key, to_entry)

@@ -56,7 +56,7 @@ pub(crate) struct PasskeyEntry {
     origin: String,
     /// When the passkey was added.
     #[schema(format = DateTime)]
-    made: String,
+    created_at: String,
     /// When the passkey was last used. Null if it has never been used.
     #[schema(format = DateTime)]
     last_used: Option<String>,
@@ -82,7 +82,7 @@ pub(crate) struct PasskeyLogin {
 /// Whether a password login also requires a passkey.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct PasskeyNeed {
+pub(crate) struct PasskeyRequirement {
     /// True if the password alone is not enough.
     needed: bool,
     /// The current password. Required when using a session.
@@ -100,7 +100,7 @@ impl From<Passkey> for PasskeyEntry {
             id,
             name,
             origin,
-            made: time::rfc3339(created_at),
+            created_at: time::rfc3339(created_at),
             last_used: last_challenge_at.map(time::rfc3339),
         }
     }
@@ -174,7 +174,7 @@ pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
 
 /// Sets whether a password login also requires a passkey.
 pub(crate) fn set_required(call: &ApiCall) -> HandlerResult {
-    let PasskeyNeed { needed, .. } = call.json()?;
+    let PasskeyRequirement { needed, .. } = call.json()?;
     call.services
         .logins()
         .set_passkey_required(call.require_caller()?, needed)

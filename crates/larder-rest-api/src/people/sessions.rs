@@ -51,7 +51,7 @@ pub(crate) struct SessionEntry {
     id: String,
     /// When the user logged in.
     #[schema(format = DateTime)]
-    made: String,
+    created_at: String,
     /// When the session expires unless it is used again.
     #[schema(format = DateTime)]
     expires: String,
@@ -96,7 +96,7 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let to_entry = |info: SessionInfo| {
         let SessionInfo { session, last_use } = info;
         Ok(SessionEntry {
-            made: time::rfc3339(session.created_at),
+            created_at: time::rfc3339(session.created_at),
             expires: time::rfc3339(session.expires_at),
             current: current_id == Some(session.id.as_str()),
             last_used: last_use.map(TokenUse::from),

@@ -92,7 +92,7 @@ fn entry(token: &Token, project: Option<String>, last_use: Option<LastUse>) -> T
         kind: *kind,
         scopes: *scopes,
         project,
-        made: time::rfc3339(*created_at),
+        created_at: time::rfc3339(*created_at),
         expires: expires.map(time::rfc3339),
         last_used: last_use.map(TokenUse::from),
     }

@@ -1,4 +1,4 @@
-//! Users: the current user, changing one's own password, and account administration.
+//! Users: the current user, changing that user's password, and account administration.
 
 use crate::call::ApiCall;
 use crate::conditional_update::{change, denied_as_conflict};
@@ -76,7 +76,7 @@ pub(crate) struct OwnPassword {
     password: String,
     /// Whether to also remove all devices, app passwords, passkeys and linked OpenID identities.
     #[serde(default)]
-    end_devices: bool,
+    revoke_devices: bool,
     /// The current password. Required when using a session.
     #[serde(rename = "current_password")]
     _password: Option<String>,
@@ -117,8 +117,8 @@ pub(crate) fn me(call: &ApiCall) -> HandlerResult {
 
 /// Changes the calling user's password.
 pub(crate) fn set_password(call: &ApiCall) -> HandlerResult {
-    let OwnPassword { password, end_devices, .. } = call.json()?;
-    let request = NewPassword { password, end_devices };
+    let OwnPassword { password, revoke_devices, .. } = call.json()?;
+    let request = NewPassword { password, revoke_devices };
     let devices = call.services.accounts().change_password(
         call.require_caller()?,
         &request,

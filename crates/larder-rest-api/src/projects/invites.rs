@@ -89,7 +89,7 @@ fn describe(invite: &larder_services::InviteRecord) -> Invite {
         id: id.clone(),
         role: *role,
         by: creator.clone(),
-        made: time::rfc3339(*created_at),
+        created_at: time::rfc3339(*created_at),
         expires: time::rfc3339(*expires),
         uses: *uses_left,
     }

@@ -78,7 +78,7 @@ async fn serve(
                 status: problem.status,
                 code: problem.code,
                 params: problem.params,
-                message: problem.what,
+                message: problem.detail,
                 transfer_id,
             };
             let text = serde_json::to_string(&error).expect("plain values serialize to JSON");

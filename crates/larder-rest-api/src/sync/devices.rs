@@ -11,7 +11,7 @@ use larder_api_common::Failure;
 use larder_api_common::notifications::OnlineDevices;
 use larder_core::{Error, ErrorKind, Result};
 use larder_rest_proto::{
-    DeviceAction, DeviceOrder, DeviceOrders, DeviceReport, ReportedConflict, ReportedFetch, time,
+    DeviceAction, DeviceCommand, DeviceCommands, DeviceReport, ReportedConflict, ReportedFetch, time,
 };
 use larder_services::{Caller, ProjectAction, Token, TokenKind};
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,7 @@ pub(crate) struct Device {
     user: String,
     /// When the device was registered.
     #[schema(format = DateTime)]
-    made: String,
+    created_at: String,
     /// True for the device that sent the request.
     current: bool,
     /// True while the device is connected and following a project's changes.
@@ -82,7 +82,7 @@ pub(crate) struct ProjectOnDevice {
 /// A command for a device.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct NewOrder {
+pub(crate) struct NewDeviceCommand {
     action: DeviceAction,
     /// The ID or name of the project. Defaults to all projects.
     project: Option<String>,
@@ -114,7 +114,7 @@ pub(crate) fn get(call: &ApiCall) -> HandlerResult {
 
 /// Sends a command to an online device.
 pub(crate) fn send_command(call: &ApiCall) -> HandlerResult {
-    let NewOrder { action, project, file } = call.json()?;
+    let NewDeviceCommand { action, project, file } = call.json()?;
     let caller = call.require_caller()?;
     let device = device(call)?;
     if device.user != caller.user {
@@ -135,7 +135,7 @@ pub(crate) fn send_command(call: &ApiCall) -> HandlerResult {
         .transpose()?;
     let project = handle.map(|handle| handle.number);
     if online(call)
-        .is_some_and(|online| online.send_command(&device.id, project, DeviceOrder { action, file }))
+        .is_some_and(|online| online.send_command(&device.id, project, DeviceCommand { action, file }))
     {
         return Ok(Reply::empty());
     }
@@ -153,7 +153,7 @@ pub(crate) fn report(call: &ApiCall) -> HandlerResult {
     let sender = online(call).zip(call.require_caller()?.token());
     let commands = sender.and_then(|(online, device)| online.store_report(&device.id, report));
     let commands = commands.ok_or_else(|| Error::not_found("this report was not requested"))?;
-    Ok(Reply::ok(&DeviceOrders { orders: commands }))
+    Ok(Reply::ok(&DeviceCommands { commands }))
 }
 
 /// Returns the device named in the path.
@@ -190,7 +190,7 @@ fn describe(call: &ApiCall, caller: &Caller, device: Token) -> Result<Device> {
         id: device.id,
         name: device.name,
         user: device.user,
-        made: time::rfc3339(device.created_at),
+        created_at: time::rfc3339(device.created_at),
         online: is_online,
         last_seen_at: last_seen.map(time::rfc3339),
         state,

@@ -4,7 +4,7 @@ use crate::access::AccessRule::Project;
 use crate::endpoint::Endpoint;
 use crate::files::locks;
 use crate::parameters::ParameterFormat::Text;
-use larder_rest_proto::{EndedLocks, FileEntry};
+use larder_rest_proto::{FileEntry, ReleasedLocks};
 use larder_services::ProjectAction::{Manage, Write};
 
 const PATH: &str = "/api/projects/{project}/locks/{path}";
@@ -24,6 +24,6 @@ pub(super) const BREAK_ALL: Endpoint =
              member.",
         )
         .query(&[("path", Text, "The file or folder. Defaults to the whole project.")])
-        .returns::<EndedLocks>(200)
+        .returns::<ReleasedLocks>(200)
         .large_response()
         .on_drive(locks::break_all_on_drive);

@@ -42,9 +42,9 @@ pub(super) const LOGIN_ENDPOINTS: &[Endpoint] = &[
         .returns::<passkeys::PasskeyEntry>(200),
     Endpoint::new("DELETE", "/api/auth/passkeys/{id}", RecentLogin, passkeys::remove)
         .summary("Removes a passkey, and revokes the sessions that were created with it."),
-    Endpoint::new("PUT", "/api/auth/passkey-need", PasswordInRequest, passkeys::set_required)
+    Endpoint::new("PUT", "/api/auth/passkey-requirement", PasswordInRequest, passkeys::set_required)
         .summary("Sets whether password logins also require a passkey.")
-        .takes::<passkeys::PasskeyNeed>(),
+        .takes::<passkeys::PasskeyRequirement>(),
     Endpoint::new("GET", "/api/me/settings", PasswordLogin, settings::get)
         .summary("Returns the caller's web app settings, such as the language.")
         .returns::<settings::PageSettings>(200)

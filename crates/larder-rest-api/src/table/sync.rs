@@ -95,18 +95,18 @@ pub(super) const SYNC_ENDPOINTS: &[Endpoint] = &[
         .returns::<devices::Device>(200)
         .large_response(),
     REMOVE_DEVICE,
-    Endpoint::new("POST", "/api/devices/{id}/orders", User, devices::send_command)
+    Endpoint::new("POST", "/api/devices/{id}/commands", User, devices::send_command)
         .summary(
             "Tells one of the caller's online devices to pause, resume, free space or resolve a conflict.",
         )
-        .takes::<devices::NewOrder>(),
+        .takes::<devices::NewDeviceCommand>(),
     Endpoint::new("PUT", "/api/devices/current/report", User, devices::report)
         .summary(
             "Receives a requested status report from the calling device, and returns its pending commands.",
         )
         .takes::<messages::DeviceReport>()
         .body_limit(devices::MAX_REPORT_BYTES, devices::MEMORY_BYTES)
-        .returns::<messages::DeviceOrders>(200),
+        .returns::<messages::DeviceCommands>(200),
     Endpoint::new("GET", "/api/devices/{id}/rules", User, placements::list)
         .summary("Returns a device's selective sync rules.")
         .query(&[PROJECT])

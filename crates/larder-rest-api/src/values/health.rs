@@ -63,7 +63,7 @@ pub enum HealthWarning {
     /// The disk is nearly full.
     LowSpace,
     /// The certificate expires soon and has not been renewed.
-    CertificateEnds,
+    CertificateExpiring,
     /// The process's open file limit is too low.
     FewOpenFiles,
 }

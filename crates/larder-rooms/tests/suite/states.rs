@@ -147,10 +147,13 @@ fn a_change_that_keeps_the_status_is_announced() {
     let (server, mut anna, ben) = Server::with_two_participants(RoomLimits::default());
     let id = ben.accept(&anna.offer(file_offer(5)));
     server.advance_secs(30);
-    assert!(last_notification(&mut anna).lapsed);
+    assert!(last_notification(&mut anna).timed_out);
     ben.participant.cancel(&id).expect("it can be canceled");
     let ended = last_notification(&mut anna);
-    assert_eq!((ended.lapsed, ended.error.as_deref()), (false, Some("the receiver canceled the transfer")));
+    assert_eq!(
+        (ended.timed_out, ended.error.as_deref()),
+        (false, Some("the receiver canceled the transfer"))
+    );
 
     let id = ben.accept(&anna.offer(file_offer(5)));
     drop(ben.read_from(&id, 0));

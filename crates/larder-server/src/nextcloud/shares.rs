@@ -145,7 +145,7 @@ impl ShareCall {
             "can_edit": true,
             "can_delete": true,
             "permissions": permissions,
-            "stime": time::parse("made", &share.made).unwrap_or_default().secs(),
+            "stime": time::parse("created_at", &share.created_at).unwrap_or_default().secs(),
             "expiration": share.expires.as_ref().map(|end| format!("{end:.10} 00:00:00")),
             "path": full_path.to_string(),
             "item_type": if *is_folder { "folder" } else { "file" },

@@ -300,7 +300,7 @@ fn streams_are_limited_and_close_when_the_device_is_revoked() {
     drop(second);
     assert_eq!(open(&ann).status(), 200, "the closed stream no longer counts");
     let headers = [("Authorization", "Basic YW5uOnNlY3JldA=="), ("Content-Type", "application/json")];
-    let ended = world.send("PATCH", "/api/users/ann", &headers, br#"{"end_tokens":true}"#);
+    let ended = world.send("PATCH", "/api/users/ann", &headers, br#"{"revoke_tokens":true}"#);
     assert_eq!(ended.status, 200, "{}", ended.text());
     while world.next_frame(&mut first).is_some() {}
     assert_eq!(

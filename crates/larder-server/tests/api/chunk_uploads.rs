@@ -143,7 +143,7 @@ fn viewers_and_passwords_cannot_write() {
     let vic = world.device("vic");
     for path in ["/chunks", "/chunks/missing", "/commits", "/ranges"] {
         let problem = world.post(&vic, path, BYTES, &[7; 32]).assert_problem(403, "denied");
-        assert_eq!(problem["what"], "this user has read-only access", "{path}");
+        assert_eq!(problem["detail"], "this user has read-only access", "{path}");
         // The owner, ann, is rejected too, because she authenticates with her password instead of a device
         // token.
         world.post("Basic YW5uOnNlY3JldA==", path, BYTES, &[7; 32]).assert_problem(401, "denied");

@@ -407,7 +407,7 @@ fn invalid_entry_errors_name_the_field() {
         (replace_last(r#""name":"new""#, r#""name":"..""#), "entries[1].steps[0]: an invalid name"),
     ] {
         let response = world.post(&ed, "/commits", JSON, text.as_bytes());
-        let description = response.assert_problem(400, "invalid")["what"]
+        let description = response.assert_problem(400, "invalid")["detail"]
             .as_str()
             .expect("the value is a string")
             .to_owned();

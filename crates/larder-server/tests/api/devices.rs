@@ -76,7 +76,7 @@ fn a_device_has_access_until_it_is_removed() {
     let listed = list(&world, &bearer);
     let created = "2026-01-01T00:00:00Z";
     let expected = json!({
-        "id": id, "name": "laptop", "user": "vic", "made": created, "current": true,
+        "id": id, "name": "laptop", "user": "vic", "created_at": created, "current": true,
         "online": false, "last_seen_at": null, "state": null,
     });
     assert_eq!(listed, [expected]);
@@ -230,7 +230,7 @@ fn a_password_change_reports_the_devices_that_remain() {
     world.device("vic");
     assert_eq!(set("secret", r#"{"password":"long enough"}"#).json(), json!({ "devices": 1 }));
     set("secret", r#"{"password":"long enough"}"#).assert_problem(401, "denied");
-    let response = set("long enough", r#"{"password":"another one","end_devices":true}"#);
+    let response = set("long enough", r#"{"password":"another one","revoke_devices":true}"#);
     assert_eq!(response.json(), json!({ "devices": 0 }));
     for bad in ["", "{}", r#"{"password":""}"#, r#"{"password":1}"#, r#"{"password":"x","user":"ann"}"#] {
         set("another one", bad).assert_problem(400, "invalid");

@@ -207,7 +207,7 @@ fn error_names_the_offline_host() {
     let world = World::new();
     let host = HostDevice::new(&world, KeepHosted::Cache);
     let problem = host.read(&world).assert_problem(503, "unavailable");
-    assert!(problem["what"].as_str().expect("the value is a string").contains("test has it"), "{problem}");
+    assert!(problem["detail"].as_str().expect("the value is a string").contains("test has it"), "{problem}");
     assert_eq!(problem["elsewhere"], true, "other files need not wait");
     let path = "/api/projects/home/files/film?meta";
     let described = world.send("GET", path, &[("Authorization", &host.device)], b"").json();
@@ -265,7 +265,7 @@ fn retry_after_reflects_the_hosts_pause() {
         let rejected = host.read(&world);
         let wait_s: i64 =
             rejected.header("retry-after").expect("there is a time").parse().expect("the text is a number");
-        let message = rejected.assert_problem(503, "unavailable")["what"].to_string();
+        let message = rejected.assert_problem(503, "unavailable")["detail"].to_string();
         assert_eq!(
             (message.contains("paused"), message.contains("until")),
             (true, until.is_some()),

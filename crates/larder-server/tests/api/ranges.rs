@@ -212,7 +212,7 @@ fn invalid_range_requests_are_rejected() {
     let device = world.device("ed");
     for body in ["", "[", r#"{"count":2}"#] {
         let message =
-            world.post(&device, "/ranges", JSON, body.as_bytes()).assert_problem(400, "invalid")["what"]
+            world.post(&device, "/ranges", JSON, body.as_bytes()).assert_problem(400, "invalid")["detail"]
                 .clone();
         assert!(message.as_str().expect("the value is a string").starts_with("body: "), "{message}");
     }

@@ -74,7 +74,7 @@ fn outdated_and_invalid_rules_are_rejected() {
     assert_eq!(write(&world, &ann, "current", 0, "pin a").status, 200);
     write(&world, &ann, "current", 0, "pin b").assert_problem(412, "conflict");
     let problem = write(&world, &ann, "current", 1, "pin a\nexlude b").assert_problem(400, "invalid");
-    let message = problem["what"].as_str().expect("the value is a string");
+    let message = problem["detail"].as_str().expect("the value is a string");
     assert!(message.starts_with("line 2:") && message.ends_with("\n  exlude b\n  ^^^^^^"), "{message}");
     let long = "# x\n".repeat(20_000);
     write(&world, &ann, "current", 1, &long).assert_problem(400, "invalid");
@@ -124,5 +124,5 @@ fn a_device_is_notified_only_of_its_own_rules() {
     );
     let rejected = world.get(&ann, &format!("/news?after={}&rules=x", world.cursor(&ann)));
     let problem: Value = rejected.assert_problem(400, "invalid");
-    assert!(problem["what"].as_str().is_some_and(|message| message.starts_with("rules")), "{problem}");
+    assert!(problem["detail"].as_str().is_some_and(|message| message.starts_with("rules")), "{problem}");
 }

@@ -157,7 +157,7 @@ fn invalid_request_errors_name_the_field() {
     ] {
         let problem = world.get(&ann, path).assert_problem(400, "invalid");
         assert!(
-            problem["what"].as_str().expect("the value is a string").starts_with(field),
+            problem["detail"].as_str().expect("the value is a string").starts_with(field),
             "{path}: {problem}"
         );
     }

@@ -39,9 +39,9 @@ fn audit_events(change: &UserChange, caller: &Caller, name: &str) -> Vec<AuditEv
     let events = changed_names(&[
         (change.password.is_some(), "password-changed"),
         // A password change that also revokes tokens is logged as a single event.
-        (change.end_tokens && change.password.is_none(), "tokens-ended"),
-        (change.end_totp, "second-factor-removed"),
-        (change.end_passkeys, "passkeys-ended"),
+        (change.revoke_tokens && change.password.is_none(), "tokens-ended"),
+        (change.remove_totp, "second-factor-removed"),
+        (change.remove_passkeys, "passkeys-ended"),
     ]);
     let mut events: Vec<AuditEvent> =
         events.into_iter().map(|event| caller.audit_event(event, name)).collect();
@@ -213,7 +213,7 @@ impl Accounts {
     pub fn check_change(&self, caller: &Caller, name: &str, change: &UserChange) -> Result<()> {
         caller.require_admin()?;
         self.callers.require_recent_login(caller)?;
-        let can_lock_out = change.password.is_some() || change.end_totp || change.end_passkeys;
+        let can_lock_out = change.password.is_some() || change.remove_totp || change.remove_passkeys;
         if can_lock_out && name == caller.user { caller.require_password_in_request() } else { Ok(()) }
     }
 
@@ -248,13 +248,13 @@ impl Accounts {
             after.password_hash = hash(&password, self.random)?;
             after.has_initial_password = false;
         }
-        if change.end_totp {
+        if change.remove_totp {
             after.second_factor = None;
         }
-        if change.end_tokens {
+        if change.revoke_tokens {
             after.unlink_identities(|_| true);
         }
-        if change.end_tokens || change.end_passkeys {
+        if change.revoke_tokens || change.remove_passkeys {
             self.revoke_passkeys(caller, &mut changes, &mut after)?;
         }
         changes.put(&after, Precondition::Version(current.version));
@@ -263,7 +263,7 @@ impl Accounts {
         } else if after.is_active_admin() && !before.is_active_admin() {
             self.increment_admins(&mut changes)?;
         }
-        if change.end_tokens {
+        if change.revoke_tokens {
             self.tokens.remove_all(&mut changes, &before.name)?;
         }
         self.records.commit(changes)?;

@@ -31,7 +31,7 @@ pub struct NewPassword {
     /// If true, also removes the user's devices, app passwords, passkeys and linked identities, all of which
     /// give access to the account without the password.
     #[serde(default)]
-    pub end_devices: bool,
+    pub revoke_devices: bool,
 }
 
 impl Accounts {
@@ -114,12 +114,12 @@ impl Accounts {
             // Do not undo a change made while we were hashing, such as a removal.
             caller.check_account(&account)?;
             let mut changes = RecordChanges::default();
-            if request.end_devices {
+            if request.revoke_devices {
                 self.tokens.remove_all(&mut changes, name)?;
             }
             let own_session = self.find_own_session(&account, cookie)?;
             let mut account = Account { password_hash: hash.clone(), has_initial_password: false, ..account };
-            if request.end_devices {
+            if request.revoke_devices {
                 account.unlink_identities(|_| true);
                 account.remove_passkeys(&mut changes);
             }

@@ -117,7 +117,7 @@ impl ShareLinks {
             is_folder: node.is_some_and(|node| node.is_folder()),
             kind: link.kind,
             by: link.creator,
-            made: time::rfc3339(link.created_at),
+            created_at: time::rfc3339(link.created_at),
             expires: link.expires.map(time::rfc3339),
             password: link.password_hash.is_some(),
             downloads: link.downloads_left,

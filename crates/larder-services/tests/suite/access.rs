@@ -138,7 +138,7 @@ fn changing_access_requires_a_recent_login() {
         services.accounts().change(caller, &services.records().user(name)?, change.clone()).map(drop)
     };
     let password = UserChange { password: Some("a thief's choice".into()), ..UserChange::default() };
-    let no_code = UserChange { end_totp: true, ..UserChange::default() };
+    let no_code = UserChange { remove_totp: true, ..UserChange::default() };
     let admin = UserChange { server_role: Some(ServerRole::Admin), ..UserChange::default() };
     let device = callers[1].token().expect("it has a token").id.clone();
     let outcomes = |caller: &Caller| {

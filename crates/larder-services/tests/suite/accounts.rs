@@ -78,7 +78,7 @@ fn changing_the_password_clears_the_initial_password_flag() {
                 .verify(ADMIN, &first)
                 .expect("the record is readable")
                 .expect("it is right");
-            let new = NewPassword { password: PASSWORD.into(), end_devices: false };
+            let new = NewPassword { password: PASSWORD.into(), revoke_devices: false };
             services.accounts().change_password(&admin, &new, None).expect("the password is changed");
         } else {
             let new = UserChange { password: Some(PASSWORD.into()), ..UserChange::default() };

@@ -92,7 +92,7 @@ fn email_does_not_relink_an_unlinked_identity() {
     let ann = log_in(&services, "ann").expect("the password is right");
     let revoke_access = || {
         let current = services.records().user("ann").expect("she exists");
-        let change = UserChange { end_tokens: true, ..UserChange::default() };
+        let change = UserChange { revoke_tokens: true, ..UserChange::default() };
         services.accounts().change(&operator(), &current, change).expect("the account is changed");
     };
     revoke_access();
@@ -133,7 +133,7 @@ fn unlinking_revokes_the_sessions_of_the_identity() {
     services.logins().link_identity(&ann, &own_identity).expect("she sent the password");
     let by_identity = log_in_with(&services, &own_identity, false).expect("it is linked");
     let current = services.records().user("ann").expect("she exists");
-    let change = UserChange { end_tokens: true, ..UserChange::default() };
+    let change = UserChange { revoke_tokens: true, ..UserChange::default() };
     services.accounts().change(&operator(), &current, change).expect("the account is changed");
     assert!(
         services.callers().is_still_valid(&by_password) && !services.callers().is_still_valid(&by_identity),
@@ -146,14 +146,16 @@ fn password_change_can_unlink_all_identities() {
     let (services, _) = services();
     add_home_member(&services, "ann", Role::Editor);
     let own_identity = identity("1", None);
-    for (password, next, end_devices) in [(PASSWORD, "another one", false), ("another one", PASSWORD, true)] {
+    for (password, next, revoke_devices) in
+        [(PASSWORD, "another one", false), ("another one", PASSWORD, true)]
+    {
         let ann = services
             .accounts()
             .verify("ann", password)
             .expect("the index lookup succeeds")
             .expect("the password is right");
         services.logins().link_identity(&ann, &own_identity).expect("she sent the password");
-        let new = NewPassword { password: next.to_owned(), end_devices };
+        let new = NewPassword { password: next.to_owned(), revoke_devices };
         let (_, cookie) = services
             .logins()
             .log_in_with_identity(&own_identity, false)
@@ -164,7 +166,7 @@ fn password_change_can_unlink_all_identities() {
             services.logins().session_caller(&cookie).expect("the record is readable").is_some(),
             "the session that changed the password stays valid"
         );
-        assert_eq!(log_in_with(&services, &own_identity, false).is_none(), end_devices);
+        assert_eq!(log_in_with(&services, &own_identity, false).is_none(), revoke_devices);
     }
 }
 

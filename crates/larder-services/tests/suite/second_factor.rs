@@ -105,7 +105,7 @@ fn an_admin_can_remove_a_lost_second_factor() {
     let (services, store) = services();
     add_home_member(&services, "ann", Role::Editor);
     set_up(&services, &store, "ann");
-    let change = UserChange { end_totp: true, ..UserChange::default() };
+    let change = UserChange { remove_totp: true, ..UserChange::default() };
     let current = services.records().user("ann").expect("she exists");
     assert!(current.record.has_second_factor());
     services.accounts().change(&operator(), &current, change).expect("the account is changed");

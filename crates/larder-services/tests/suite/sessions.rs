@@ -92,7 +92,7 @@ fn password_change_revokes_all_other_sessions() {
     let [(_, own_cookie), (_, other_cookie), (_, bens_cookie)] =
         ["ann", "ann", "ben"].map(|user| begin(&services, user));
     let ann = log_in(&services, "ann").expect("the password is right");
-    let new = NewPassword { password: "another one".into(), end_devices: false };
+    let new = NewPassword { password: "another one".into(), revoke_devices: false };
     let in_session = caller(&services, &own_cookie).expect("the session is valid");
     let rejected = services.accounts().change_password(&in_session, &new, Some(&own_cookie));
     assert_eq!(error_kind(rejected), ErrorKind::Denied, "a stolen cookie must not lock her out");
@@ -108,7 +108,7 @@ fn password_change_revokes_all_other_sessions() {
         .expect("the password is right");
     let [(_, own_cookie), (_, other_cookie)] =
         [(); 2].map(|()| services.logins().begin_session(&ann).expect("the session begins"));
-    let new = NewPassword { password: PASSWORD.into(), end_devices: false };
+    let new = NewPassword { password: PASSWORD.into(), revoke_devices: false };
     services.accounts().change_password(&ann, &new, Some(&own_cookie)).expect("the password is changed");
     assert!(caller(&services, &own_cookie).is_some() && caller(&services, &other_cookie).is_none());
 }

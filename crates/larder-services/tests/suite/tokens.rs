@@ -39,7 +39,7 @@ fn token_limit_holds_under_concurrency() {
     create_token(&services, &ben, &NewToken::device("other users still get tokens"));
 
     // There are too many tokens to revoke in one commit.
-    let new = NewPassword { password: "another one".into(), end_devices: true };
+    let new = NewPassword { password: "another one".into(), revoke_devices: true };
     assert_eq!(services.accounts().change_password(&ann, &new, None).expect("the password is changed"), 0);
     assert_eq!((count(&services, "ann"), count(&services, "ben")), (0, 1));
 }
@@ -72,7 +72,7 @@ fn password_change_revokes_concurrently_created_tokens() {
     store
         .faults
         .before_next_commit(Box::new(move || drop(create_token(&other, &thief, &NewToken::device("x")))));
-    let new = NewPassword { password: "another one".into(), end_devices: true };
+    let new = NewPassword { password: "another one".into(), revoke_devices: true };
     assert_eq!(services.accounts().change_password(&ann, &new, None).expect("the password is changed"), 0);
     assert_eq!(count(&services, "ann"), 0);
 }
@@ -149,7 +149,7 @@ fn a_token_acts_for_its_user_until_it_is_removed() {
     }
     services.tokens().rename(&device, &token.id, "old laptop").expect("the token is renamed");
     assert_eq!(caller().expect("still known").token().expect("the caller is a device").name, "old laptop");
-    let new = NewPassword { password: "another one".into(), end_devices: false };
+    let new = NewPassword { password: "another one".into(), revoke_devices: false };
     assert_eq!(services.accounts().change_password(&ann, &new, None).expect("the password is changed"), 1);
     assert!(caller().is_some(), "tokens do not depend on the password");
     assert_eq!(

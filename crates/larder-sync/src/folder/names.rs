@@ -71,7 +71,7 @@ impl Round<'_> {
                 Ok(()) => {
                     let [path, alias] =
                         [path, &entry.name[..]].map(|text| String::from_utf8_lossy(text).into_owned());
-                    self.tracker.update(|summary| _ = summary.second_names.insert(path, alias));
+                    self.tracker.update(|summary| _ = summary.aliases.insert(path, alias));
                     return Ok(entry);
                 }
             }

@@ -29,7 +29,7 @@ pub struct SyncSummary {
     /// Paths of files that both sides had changed.
     pub conflicts: BTreeSet<String>,
     /// The local aliases given to items whose names would have collided, keyed by path.
-    pub second_names: BTreeMap<String, String>,
+    pub aliases: BTreeMap<String, String>,
     /// Items that could not be synced, keyed by path, with the reason.
     pub failed: BTreeMap<String, String>,
     /// Files left for a later run because they are being modified, are locked, or are hosted on an offline
@@ -86,7 +86,7 @@ struct TrackerState {
 impl<'a> RunTracker<'a> {
     /// Creates a tracker with an empty summary. `report` receives progress updates.
     pub(super) fn new(report: &'a (dyn Fn(&TaskProgress) + Sync)) -> Self {
-        report(&TaskProgress { what: "Comparing".to_owned(), done: 0, total: 0, bytes: false });
+        report(&TaskProgress { step: "Comparing".to_owned(), done: 0, total: 0, bytes: false });
         Self { state: Mutex::default(), report }
     }
 
@@ -103,7 +103,7 @@ impl<'a> RunTracker<'a> {
         let mut state = self.state.lock();
         state.done_bytes = state.done_bytes.saturating_add(size_bytes);
         let progress = TaskProgress {
-            what: "Syncing".to_owned(),
+            step: "Syncing".to_owned(),
             done: state.done_bytes,
             total: state.total_bytes.max(state.done_bytes),
             bytes: true,

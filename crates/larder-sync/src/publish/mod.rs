@@ -77,10 +77,10 @@ pub struct PublishStatus {
     pub read_bytes: u64,
     /// The number of items skipped because their name is taken in the project, their folder was deleted
     /// there, or the project cannot store them. The log lists each item and the reason.
-    #[serde(rename = "left_out")]
+    #[serde(rename = "skipped")]
     pub skipped_count: u64,
     /// The error from the last scan, if it failed.
-    #[serde(rename = "trouble")]
+    #[serde(rename = "error")]
     pub last_error: Option<String>,
 }
 

@@ -156,7 +156,7 @@ fn many_small_commits_send_at_most_three_times_the_database() {
     let device = world.device();
     let commits = scaled(COMMITS).min(2000);
     // Use `larder status`, because `larder push` would immediately send the changes that are held back.
-    let status = || device.env.json(&["status"], 30)["not_sent"].clone();
+    let status = || device.env.json(&["status"], 30)["unsent"].clone();
     let sent = || status()["sent_bytes"].as_u64().expect("the value is a number");
     // With a write-ahead log, a commit changes that file and not the database.
     for (mode, changed) in [("delete", "delete.db"), ("wal", "wal.db-wal")] {

@@ -182,13 +182,13 @@ fn a_locked_file_does_not_delay_other_files() {
     assert!(eventually(|| world.get("free") == b"changed"), "{}", device.push_status());
     assert!(eventually(|| device.pending_changes() == 2), "{}", device.push_status());
     assert_eq!((world.get("new"), world.get("locked")), (b"new".to_vec(), b"first".to_vec()));
-    assert!(eventually(|| device.push_status()["trouble"]
+    assert!(eventually(|| device.push_status()["error"]
         .as_str()
         .is_some_and(|reason| reason.contains("/locked") || reason.contains("/renamed"))));
     world.server().client().ok("UNLOCK", "/dav/home/locked", &[("Lock-Token", &token)], b"");
     device.push();
     assert_eq!(world.get("renamed"), b"while it is locked");
-    assert_eq!(device.push_status()["trouble"], Value::Null);
+    assert_eq!(device.push_status()["error"], Value::Null);
     world.shut_down(vec![device]);
 }
 

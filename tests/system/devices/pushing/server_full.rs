@@ -29,7 +29,7 @@ fn oversized_file_does_not_block_other_changes() {
     device.write("big.part", &too_big);
     fs::rename(device.path("big.part"), device.path("big")).expect("the file is renamed");
     let status_mentions =
-        |what: &str| device.push_status()["trouble"].as_str().is_some_and(|reason| reason.contains(what));
+        |what: &str| device.push_status()["error"].as_str().is_some_and(|reason| reason.contains(what));
     assert!(within(PUSH_TIMEOUT, || status_mentions("has no space")), "{}", device.push_status());
     device.write("small", b"passes");
     fs::create_dir(device.path("folder")).expect("folder was created");

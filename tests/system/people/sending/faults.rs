@@ -176,7 +176,7 @@ fn full_disk_is_reported_at_both_ends() {
             full.code() == 1 && full.stderr.contains(why) && full.stderr.contains("free up space"),
             "{full}"
         );
-        assert_eq!(sender.next_event("failed")["why"], "the receiver's disk is full");
+        assert_eq!(sender.next_event("failed")["reason"], "the receiver's disk is full");
     };
     check(running.finish(TIMEOUT_S), "No space left");
     // The next attempt detects the full disk before it starts.

@@ -84,7 +84,9 @@ fn relay_cannot_read_a_cli_transfer() {
     let mut recorded = world.sender_proxy.record();
     let downloaded = Relay::join(&world, &sender, &recorded).download();
     assert!(!contains(&downloaded.body, SECRET));
-    assert!(sender.next_event("failed")["why"].as_str().is_some_and(|reason| reason.contains("not signed")));
+    assert!(
+        sender.next_event("failed")["reason"].as_str().is_some_and(|reason| reason.contains("not signed"))
+    );
     world.receive(&sender).ok();
     let words = sender.field("code")[5..].to_owned();
     sender.assert_succeeds();
@@ -146,7 +148,7 @@ fn corruption_of_an_unencrypted_transfer_is_detected() {
     let rejected = world.receive(&sender);
     assert!(rejected.code() == 1 && rejected.stderr.contains("arrived corrupted"), "{rejected}");
     assert!(world.names().is_empty());
-    assert_eq!(sender.next_event("failed")["why"], "the content was modified in transit");
+    assert_eq!(sender.next_event("failed")["reason"], "the content was modified in transit");
 }
 
 #[test]
@@ -171,7 +173,9 @@ fn data_corrupted_before_the_server_never_reaches_a_browser() {
     world.sender_proxy.edit(Some(["old oak", "old elm"]));
     assert!(!contains(&browser.download().body, "old elm"));
     assert!(
-        sender.next_event("failed")["why"].as_str().is_some_and(|reason| reason.contains("wrong checksum"))
+        sender.next_event("failed")["reason"]
+            .as_str()
+            .is_some_and(|reason| reason.contains("wrong checksum"))
     );
     world.sender_proxy.edit(None);
     assert!(browser.download().body == SECRET.repeat(2 * MIB / SECRET.len()).as_bytes());

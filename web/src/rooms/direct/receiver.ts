@@ -82,7 +82,7 @@ export function createDirectReceiver(deps: DirectReceiverDeps) {
     receive,
     isReceiving,
     /** Returns true while any transfer that has not timed out is being received. */
-    isBusy: () => state.transfers.some((transfer) => isReceiving(transfer) && !transfer.lapsed),
+    isBusy: () => state.transfers.some((transfer) => isReceiving(transfer) && !transfer.timed_out),
   };
 }
 
@@ -147,13 +147,13 @@ class Download {
     const { transfer } = this;
     if (this.client.room() !== this.room || this.client.connection() === "closed") return true;
     return (
-      transfer !== undefined && isFinished(transfer) && transfer.status !== "completed" && !transfer.lapsed
+      transfer !== undefined && isFinished(transfer) && transfer.status !== "completed" && !transfer.timed_out
     );
   }
 
   private get canProceed(): boolean {
     const { transfer } = this;
-    if (!transfer || transfer.lapsed || this.isAbandoned) return false;
+    if (!transfer || transfer.timed_out || this.isAbandoned) return false;
     return transfer.waiting_for ? transfer.waiting_for === this.room.self : transfer.status !== "paused";
   }
 
@@ -262,7 +262,7 @@ class Download {
   /** Reports the outcome as soon as the connection is open and the transfer is not timed out. */
   private reportOutcome(outcome: Schemas["RoomReport"]) {
     void until(
-      () => this.isAbandoned || (this.client.connection() === "open" && this.transfer?.lapsed === false),
+      () => this.isAbandoned || (this.client.connection() === "open" && this.transfer?.timed_out === false),
     )
       .then<unknown>(() => this.isAbandoned || this.client.postReport(this.transfer!.transfer_id, outcome))
       .catch(() => {});

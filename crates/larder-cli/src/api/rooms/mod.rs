@@ -154,7 +154,7 @@ impl RoomSession<'_> {
                 let line = format!(
                     "Transfer to {other} failed: {reason}. The code still works; press Ctrl-C to stop"
                 );
-                print(line, json!({ "event": "failed", "other": other, "why": reason }));
+                print(line, json!({ "event": "failed", "other": other, "reason": reason }));
             }
             RoomEvent::Stored { path, transfer, received_bytes } => {
                 let path = path.display().to_string();

@@ -218,7 +218,7 @@ impl AllProjects<'_> {
         let Ok(Some(mounted)) = mount_table::find_at(&mount.mount_point) else { return false };
         let Ok(store) = self.context.store_in(Some(mounted.source)) else { return false };
         match client::status(&store) {
-            Ok(status) => status.and_then(|status| status.not_sent).is_some_and(|unsent| unsent.changes > 0),
+            Ok(status) => status.and_then(|status| status.unsent).is_some_and(|unsent| unsent.changes > 0),
             // A suspended process cannot respond, and may have unsent changes.
             Err(error) => error.kind() == ErrorKind::Unavailable,
         }

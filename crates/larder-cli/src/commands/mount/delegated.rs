@@ -61,7 +61,9 @@ async fn watch(settings: &StoreSettings, dir: &Path) -> Result<()> {
                 Ok(())
             }
         }
-        Ok(Some(response)) => client::wait_for_exit(settings, client::decode::<Unmounted>(&response)?.ending),
+        Ok(Some(response)) => {
+            client::wait_for_exit(settings, client::decode::<Unmounted>(&response)?.exiting_pid)
+        }
         Err(error) => Err(error),
     }
 }

@@ -154,7 +154,7 @@ impl MountArgs {
             source: mount.source.clone(),
             dir: mount.dir.clone(),
             options: mount.options.clone(),
-            ways: policy,
+            policy,
         };
         let mut attempts_left = MAX_MOUNT_ATTEMPTS;
         loop {

@@ -55,7 +55,7 @@ impl UmountArgs {
             None => unmount(context, &dir)?,
         };
         if context.options.json {
-            output::print(&format!("{}\n", json!({ "dir": dir.display().to_string(), "not_sent": unsent })));
+            output::print(&format!("{}\n", json!({ "dir": dir.display().to_string(), "unsent": unsent })));
         } else if unsent.changes > 0 {
             output::print(&format_unsent(&unsent));
         } else if let Some(command) = again {
@@ -181,7 +181,7 @@ fn request_unmount(context: &CliContext, dir: &Path) -> Result<Option<MountProce
     // Only the process that serves the mount knows when the last write is committed.
     match client::send_to_running(&store, &ControlRequest::Umount { dir: mount.dir.clone() }) {
         Ok(Some(response)) => {
-            let Unmounted { ending: exiting_pid, unsent, .. } = client::decode(&response)?;
+            let Unmounted { exiting_pid, unsent, .. } = client::decode(&response)?;
             Ok(exiting_pid.map(|_| MountProcess { store, exiting_pid, unsent }))
         }
         Ok(None) => {

@@ -17,7 +17,7 @@ pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize) -> String {
             parts.push(mode.as_str().to_owned());
         }
     }
-    if statuses.iter().any(|status| status.limits.server_trouble.is_some()) {
+    if statuses.iter().any(|status| status.limits.server_error.is_some()) {
         parts.push("no server".to_owned());
     }
     let fetches: Vec<&TransferResponse> = statuses
@@ -45,7 +45,7 @@ pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize) -> String {
     if failed > 0 {
         parts.push(format!("↓ {failed} failed"));
     }
-    let waiting: u64 = statuses.iter().flat_map(|status| &status.not_sent).map(|queue| queue.changes).sum();
+    let waiting: u64 = statuses.iter().flat_map(|status| &status.unsent).map(|queue| queue.changes).sum();
     if waiting > 0 {
         parts.push(format!("↑ {waiting} waiting"));
     }
@@ -80,16 +80,16 @@ mod tests {
         };
         let unfinished = json!({
             "fetches": [file("active", 50, 2 << 20), file("queued", 24, 0), file("done", 100, 0)],
-            "not_sent": { "changes": 2 },
+            "unsent": { "changes": 2 },
         });
-        let other = json!({ "fetches": [], "not_sent": { "changes": 1 } });
+        let other = json!({ "fetches": [], "unsent": { "changes": 1 } });
         assert_eq!(line(&[unfinished, other.clone()]), "↓ 2.0 MiB/s 37 % · ↑ 3 waiting");
         let paused = json!({
             "fetches": [file("paused", 10, 0), file("failed", 0, 0)],
             "limits": { "link": "metered" },
         });
         assert_eq!(line(&[paused]), "metered · ↓ paused 10 % · ↓ 1 failed");
-        assert_eq!(line(&[json!({ "limits": { "server_trouble": "it is off" } })]), "no server");
+        assert_eq!(line(&[json!({ "limits": { "server_error": "it is off" } })]), "no server");
         assert_eq!(line(&[json!({ "pid": 7 })]), "✓");
         assert_eq!(line_with_dead_mounts(&[other], 2), "2 dead mounts · ↑ 1 waiting");
     }

@@ -19,7 +19,7 @@ pub struct ServerState {
     pub url: String,
     pub user: Option<String>,
     /// Why the server is unreachable or rejects this machine.
-    pub trouble: Option<String>,
+    pub error: Option<String>,
     /// The mount points of its projects.
     pub mounts: Vec<PathBuf>,
     /// Autostart mounts that have failed, with the reasons.
@@ -34,7 +34,7 @@ pub fn all(context: &CliContext) -> Vec<ServerState> {
     let autostart = autostart::all();
     let state = |url: String| {
         let server = RegisteredServer::load(&url);
-        let trouble = server.as_ref().map_or_else(
+        let error = server.as_ref().map_or_else(
             |error| Some(format_with_hint(error)),
             |server| server.check().err().map(|error| format_with_hint(&error)),
         );
@@ -54,7 +54,7 @@ pub fn all(context: &CliContext) -> Vec<ServerState> {
             .filter(|data| target::mirrors(data, &url) && mounted.iter().all(|(other, _)| other != data));
         let unsent = unmounted.filter_map(|data| unsent(context, data)).collect();
         let user = server.ok().map(|server| server.user);
-        ServerState { url, user, trouble, mounts, failed, unsent }
+        ServerState { url, user, error, mounts, failed, unsent }
     };
     RegisteredServer::registered_urls().into_iter().map(state).collect()
 }
@@ -73,7 +73,7 @@ fn unsent(context: &CliContext, data: PathBuf) -> Option<(String, u64)> {
     let project = ProjectUrl::read(&data).ok()??.project;
     let store = context.store_in(Some(data)).ok()?;
     let response = client::execute(&store, ControlRequest::Status { path: None }, &|_| {}).ok()?;
-    let changes = client::decode::<StatusResponse>(&response).ok()?.not_sent?.changes;
+    let changes = client::decode::<StatusResponse>(&response).ok()?.unsent?.changes;
     (changes > 0).then_some((project, changes))
 }
 
@@ -82,7 +82,7 @@ impl ServerState {
     pub fn text(&self) -> String {
         let mut fields = Fields::default();
         let user = self.user.as_ref().map_or_else(String::new, |user| format!(", logged in as {user}"));
-        let state = self.trouble.clone().unwrap_or_else(|| format!("{}, reachable{user}", self.url));
+        let state = self.error.clone().unwrap_or_else(|| format!("{}, reachable{user}", self.url));
         fields.add("Server", state);
         match &self.mounts[..] {
             [] => fields.add("Mounted", "nothing"),
@@ -110,7 +110,7 @@ mod tests {
         let state = ServerState {
             url: "https://drive:4918".into(),
             user: Some("anna".into()),
-            trouble: None,
+            error: None,
             mounts: Vec::new(),
             failed: vec!["/home/anna/Shared: it is not empty".into()],
             unsent: vec![("home".into(), 2)],

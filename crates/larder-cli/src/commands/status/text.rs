@@ -32,7 +32,7 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
     }
     fields.add_each("WebDAV", &status.url);
     fields.add_each("Certificate", &status.fingerprint);
-    fields.add_each("Valid until", status.certificate_end.as_deref().map(to_local));
+    fields.add_each("Valid until", status.certificate_expires.as_deref().map(to_local));
     fields.add_each("Mounted", status.mounts.iter().map(|dir| dir.display()));
     for (dir, entries) in status.hidden.iter().flatten() {
         let entries = if *entries == 1 { "1 entry".to_owned() } else { format!("{entries} entries") };
@@ -52,20 +52,22 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
     }
     match &status.server {
         Some(server) => fields.add("Server", format_connection(server, &status.limits)),
-        None => fields.add_each("Server", &status.limits.server_trouble),
+        None => fields.add_each("Server", &status.limits.server_error),
     }
     if let Some(peers) = &status.peers {
         add_peers(&mut fields, peers, detail.verbose);
     }
-    let rejected = status.refuses_changes.iter();
-    fields
-        .add_each("Changes", rejected.map(|why| format!("rejected until the server grants new IDs: {why}")));
+    let rejected = status.write_error.iter();
+    fields.add_each(
+        "Changes",
+        rejected.map(|reason| format!("rejected until the server grants new IDs: {reason}")),
+    );
     fields.add_each("Not stored", status.not_stored.iter().flatten());
     if let Some(published) = &status.published {
-        let is_sent = status.not_sent.as_ref().is_none_or(|unsent| unsent.changes == 0);
+        let is_sent = status.unsent.as_ref().is_none_or(|unsent| unsent.changes == 0);
         fields.add("Published", format_publication(published, is_sent));
     }
-    if let Some(unsent) = &status.not_sent {
+    if let Some(unsent) = &status.unsent {
         if unsent.changes == 0 && status.not_stored.is_none() {
             fields.add("Changes", "all sent");
         }
@@ -77,12 +79,12 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
 /// Describes the connection of a device to its server.
 fn format_connection(server: &ServerResponse, limits: &LimitsResponse) -> String {
     let ServerResponse { url, synced } = server;
-    match (&limits.server_trouble, synced) {
+    match (&limits.server_error, synced) {
         _ if limits.link == Some(NetworkMode::Offline) => format!("{url}, offline mode"),
         (None, Some(_)) => format!("{url}, connected"),
         (None, None) => format!("{url}, connecting"),
-        (Some(trouble), Some(synced)) => format!("{trouble}; last synced {}", to_local(synced)),
-        (Some(trouble), None) => format!("{trouble}; not reached since startup"),
+        (Some(error), Some(synced)) => format!("{error}; last synced {}", to_local(synced)),
+        (Some(error), None) => format!("{error}; not reached since startup"),
     }
 }
 
@@ -98,23 +100,23 @@ fn add_peers(fields: &mut Fields, peers: &PeersStatus, verbose: bool) {
     }
     for peer in peers.devices.iter().filter(|peer| verbose || peer.received_bytes + peer.sent_bytes > 0) {
         let at = peer.address.map_or_else(String::new, |address| format!(" at {address}"));
-        let trouble = peer.trouble.as_ref().map_or_else(String::new, |trouble| format!("; {trouble}"));
+        let error = peer.error.as_ref().map_or_else(String::new, |error| format!("; {error}"));
         let [received, sent] = [peer.received_bytes, peer.sent_bytes].map(size);
-        fields.add("Peer", format!("{}{at}: {received} received, {sent} sent{trouble}", peer.name));
+        fields.add("Peer", format!("{}{at}: {received} received, {sent} sent{error}", peer.name));
     }
 }
 
 /// Describes the state of a published folder. `is_sent` is true if the server has all changes.
 fn format_publication(published: &PublishStatus, is_sent: bool) -> String {
     let state = match &published.last_error {
-        Some(trouble) => trouble.clone(),
+        Some(error) => error.clone(),
         None if published.is_complete && is_sent => "everything is listed".to_owned(),
         None if published.is_complete => "all files are scanned, but not all are listed yet".to_owned(),
         None => format!("scanning files, {} so far", size(published.read_bytes)),
     };
     match published.skipped_count {
         0 => state,
-        left_out => format!("{state}; {} skipped, see the log", count(left_out, "file")),
+        skipped => format!("{state}; {} skipped, see the log", count(skipped, "file")),
     }
 }
 
@@ -123,9 +125,9 @@ pub fn path(status: &PathStatus, detail: Detail) -> String {
     let mut fields = Fields::default();
     let stored = match status {
         PathStatus::Stored(stored) => stored,
-        PathStatus::Unsaved { path, state, why } => {
+        PathStatus::Unsaved { path, state, reason } => {
             fields.add("Path", path);
-            fields.add("State", format!("{state}: {why}"));
+            fields.add("State", format!("{state}: {reason}"));
             return fields.to_string();
         }
     };
@@ -133,9 +135,10 @@ pub fn path(status: &PathStatus, detail: Detail) -> String {
     fields.add("Path", path);
     // A folder's state says nothing about the files in it.
     if node.kind != "folder" {
-        let availability = here.as_ref().filter(|availability| !matches!(availability.here_percent, 0 | 100));
+        let availability =
+            here.as_ref().filter(|availability| !matches!(availability.local_percent, 0 | 100));
         let percent = availability
-            .map_or_else(String::new, |availability| format!(", {} %", availability.here_percent));
+            .map_or_else(String::new, |availability| format!(", {} %", availability.local_percent));
         fields.add("State", format!("{state}{percent}"));
     }
     fields.add_each("Published by", held_by);
@@ -145,9 +148,9 @@ pub fn path(status: &PathStatus, detail: Detail) -> String {
     }
     fields.add("Modified", to_local(&node.modified));
     fields.add("Versions", versions);
-    for LockResponse { user, shared, until } in locks {
+    for LockResponse { user, shared, expires } in locks {
         let shared = if *shared { ", shared" } else { "" };
-        fields.add("Locked", format!("by {user} until {}{shared}", to_local(until)));
+        fields.add("Locked", format!("by {user} until {}{shared}", to_local(expires)));
     }
     if detail.verbose {
         fields.add("Changed", to_local(&node.changed));
@@ -156,7 +159,11 @@ pub fn path(status: &PathStatus, detail: Detail) -> String {
         if let Some(availability) = here {
             fields.add(
                 "Stored here",
-                format!("{} in {}", size(availability.here_bytes), count(availability.here_ranges, "range")),
+                format!(
+                    "{} in {}",
+                    size(availability.local_bytes),
+                    count(availability.local_ranges, "range")
+                ),
             );
         }
     }
@@ -169,9 +176,9 @@ pub fn causes(causes: &[FetchCauseResponse]) -> String {
         return "Nothing was fetched recently\n".to_owned();
     }
     let mut table = Table::new(["Last", "Size", "Why", "Program", "Path"]);
-    for FetchCauseResponse { path, why, process, pid, bytes, at, .. } in causes {
+    for FetchCauseResponse { path, reason, process, pid, bytes, at, .. } in causes {
         let program = process.as_ref().zip(*pid).map(|(name, pid)| format!("{name} ({pid})"));
-        table.add([to_local(at), size(*bytes), why.clone(), program.unwrap_or_default(), path.clone()]);
+        table.add([to_local(at), size(*bytes), reason.clone(), program.unwrap_or_default(), path.clone()]);
     }
     table.to_string()
 }
@@ -228,14 +235,14 @@ fn with_transfers(mut fields: Fields, transfers: Option<&Transfers>, detail: Det
 fn fetch_row(file: &TransferResponse) -> [String; 6] {
     let is_active = file.state == TransferState::InProgress;
     let speed = format!("{}/s", size(file.speed_bytes_per_s));
-    let why = file.why.as_ref().map_or_else(String::new, |why| format!(": {why}"));
+    let reason = file.reason.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
     [
         file.state.as_str().to_owned(),
         format!("{} %", file.percent),
         size(file.total_bytes),
         if is_active { speed } else { String::new() },
         file.left_s.filter(|_| is_active).map_or_else(String::new, duration),
-        format!("{}{why}", file.path),
+        format!("{}{reason}", file.path),
     ]
 }
 
@@ -319,8 +326,8 @@ mod tests {
     fn folder_counts_as_published_once_all_changes_are_sent() {
         let shown = |changes| {
             let published = Some(PublishStatus { is_complete: true, ..PublishStatus::default() });
-            let not_sent = Some(UnsentChanges { changes, ..UnsentChanges::default() });
-            drive(&StatusResponse { published, not_sent, ..StatusResponse::default() }, SHORT)
+            let unsent = Some(UnsentChanges { changes, ..UnsentChanges::default() });
+            drive(&StatusResponse { published, unsent, ..StatusResponse::default() }, SHORT)
         };
         assert!(shown(0).contains("Published  everything is listed\n"), "{}", shown(0));
         assert!(shown(7).contains("Published  all files are scanned, but not all"), "{}", shown(7));
@@ -328,13 +335,13 @@ mod tests {
 
     #[test]
     fn device_shows_its_connection_and_unsent_changes() {
-        let shown = |trouble: Option<&str>, changes| {
+        let shown = |error: Option<&str>, changes| {
             let server =
                 Some(ServerResponse { url: "https://h".into(), synced: Some("2026-12-22T23:10:00Z".into()) });
             let limits =
-                LimitsResponse { server_trouble: trouble.map(str::to_owned), ..LimitsResponse::default() };
-            let not_sent = Some(UnsentChanges { changes, ..UnsentChanges::default() });
-            drive(&StatusResponse { server, limits, not_sent, ..StatusResponse::default() }, SHORT)
+                LimitsResponse { server_error: error.map(str::to_owned), ..LimitsResponse::default() };
+            let unsent = Some(UnsentChanges { changes, ..UnsentChanges::default() });
+            drive(&StatusResponse { server, limits, unsent, ..StatusResponse::default() }, SHORT)
         };
         let healthy = shown(None, 0);
         assert!(healthy.contains("https://h, connected\n") && healthy.contains("all sent\n"), "{healthy}");
@@ -388,8 +395,8 @@ mod tests {
     #[test]
     fn internals_are_only_shown_with_verbose() {
         let limits = LimitsResponse { link: Some(NetworkMode::Online), ..LimitsResponse::default() };
-        let not_sent = Some(UnsentChanges { sent_bytes: 1 << 20, ..UnsentChanges::default() });
-        let status = StatusResponse { pid: Some(7), limits, not_sent, ..StatusResponse::default() };
+        let unsent = Some(UnsentChanges { sent_bytes: 1 << 20, ..UnsentChanges::default() });
+        let status = StatusResponse { pid: Some(7), limits, unsent, ..StatusResponse::default() };
         let short = drive(&status, SHORT);
         let long = drive(&status, Detail { verbose: true, ..SHORT });
         assert!(short.starts_with("Process  7\n") && !short.contains("Network"), "{short}");

@@ -245,7 +245,7 @@ fn format_summary(summary: &SyncSummary) -> String {
         ));
     }
     lines.extend(summary.conflicts.iter().map(|path| format!("Conflict, kept both versions: {path}")));
-    lines.extend(summary.second_names.iter().map(|(path, name)| {
+    lines.extend(summary.aliases.iter().map(|(path, name)| {
         format!("Renamed locally, because this file system cannot tell the names apart: {path} is {name}")
     }));
     lines.extend(summary.failed.iter().map(|(path, reason)| format!("Not synced: {path}: {reason}")));

@@ -68,7 +68,7 @@ const EXPECTED: &[(&str, Row)] = &[
     ("POST /api/auth/passkeys", RECENT_LOGIN),
     ("PATCH /api/auth/passkeys/{id}", OWN_ACCOUNT),
     ("DELETE /api/auth/passkeys/{id}", RECENT_LOGIN),
-    ("PUT /api/auth/passkey-need", NEEDS_PASSWORD),
+    ("PUT /api/auth/passkey-requirement", NEEDS_PASSWORD),
     ("GET /api/me/settings", OWN_ACCOUNT),
     ("PATCH /api/me/settings", OWN_ACCOUNT),
     ("GET /api/users", ADMIN),
@@ -151,7 +151,7 @@ const EXPECTED: &[(&str, Row)] = &[
     ("POST /api/devices", RECENT_LOGIN),
     ("GET /api/devices/{id}", READ),
     ("DELETE /api/devices/{id}", CHANGE_ITSELF),
-    ("POST /api/devices/{id}/orders", CHANGE),
+    ("POST /api/devices/{id}/commands", CHANGE),
     ("PUT /api/devices/current/report", CHANGE),
     ("POST /api/devices/current/runs", CHANGE),
     ("GET /api/devices/{id}/rules", READ),
@@ -223,7 +223,7 @@ const EXPECTED_IN_ROOMS: &[(&str, RoomRow)] = &[
 
 /// Returns the status if access was denied, or 0 if the request is allowed.
 fn rejection(response: &TestResponse) -> u16 {
-    let is_hidden = response.status == 404 && response.json()["what"] == "the project does not exist";
+    let is_hidden = response.status == 404 && response.json()["detail"] == "the project does not exist";
     if is_hidden || matches!(response.status, 401 | 403) { response.status } else { 0 }
 }
 

@@ -70,7 +70,7 @@ fn a_device_reports_to_its_user_while_it_is_online() {
     assert_eq!(state(&ed), (true, Value::Null));
     let reports = streams.each_mut().map(|stream| requested_report(&world, stream));
     for report in &reports {
-        assert_eq!(ok(&world, &laptop.caller, REPORT, report.clone()), json!({ "orders": [] }));
+        assert_eq!(ok(&world, &laptop.caller, REPORT, report.clone()), json!({ "commands": [] }));
     }
     let (_, combined_state) = state(&ed);
     assert_eq!(
@@ -97,7 +97,7 @@ fn commands_reach_a_device_exactly_once() {
     let world = quiet_world();
     let laptop = Laptop::new(&world);
     let [ed, admin] = ["ed", "ann"].map(|user| caller(&world, user));
-    let line = format!("POST {}/orders", laptop.path);
+    let line = format!("POST {}/commands", laptop.path);
     let send_command = |requester: &Caller, body: Value| send(&world, Ok(requester), &line, &[], &body);
     let pause = || json!({ "action": "pause" });
     send_command(&ed, pause()).assert_problem(409, "conflict");
@@ -108,7 +108,7 @@ fn commands_reach_a_device_exactly_once() {
     ok(&world, &ed, &line, pause());
     ok(&world, &ed, &line, json!({ "action": "cancel", "project": "home", "file": "9" }));
     let report = requested_report(&world, &mut stream);
-    let commands = || ok(&world, &laptop.caller, REPORT, report.clone())["orders"].clone();
+    let commands = || ok(&world, &laptop.caller, REPORT, report.clone())["commands"].clone();
     assert_eq!(commands(), json!([{ "action": "pause", "file": null }, { "action": "cancel", "file": 9 }]));
     assert_eq!(commands(), json!([]));
     let accepted = (0..20).filter(|_| send_command(&ed, pause()).status == 204).count();

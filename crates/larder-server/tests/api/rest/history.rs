@@ -139,11 +139,11 @@ fn unknown_parameters_are_rejected() {
         "DELETE /api/projects/home?force=true",
     ] {
         let problem = send_without_body(&world, &ann, line).assert_problem(400, "invalid");
-        assert!(problem["what"].as_str().is_some_and(|what| what.contains("expected")), "{problem}");
+        assert!(problem["detail"].as_str().is_some_and(|text| text.contains("expected")), "{problem}");
     }
     let problem =
         send_without_body(&world, &ann, "GET /api/projects/home/trash?by=ann").assert_problem(400, "invalid");
-    assert_eq!(problem["what"], "by: requires `recursive`");
+    assert_eq!(problem["detail"], "by: requires `recursive`");
     // Some clients append an empty query string.
     assert_eq!(send_without_body(&world, &ann, "GET /api/me?").status, 200);
 }

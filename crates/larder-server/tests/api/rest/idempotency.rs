@@ -57,7 +57,7 @@ const NON_CREATING_ENDPOINTS: &[&str] = &[
     // A retry with the same number replaces the chunk.
     "/api/uploads/{id}/chunks/{number}",
     // A repeated command finds its work already done.
-    "/api/devices/{id}/orders",
+    "/api/devices/{id}/commands",
     "/api/devices/current/runs",
     "/api/schedules/{id}/reports",
 ];
@@ -179,6 +179,6 @@ fn misspelled_field_is_rejected() {
         ok(&world, &ann, &line, body.clone());
         body["pasword"] = json!("meant as a secret");
         let problem = send(&world, Ok(&ann), &line, &[], &body).assert_problem(400, "invalid");
-        assert!(problem["what"].as_str().is_some_and(|what| what.contains("pasword")), "{problem}");
+        assert!(problem["detail"].as_str().is_some_and(|text| text.contains("pasword")), "{problem}");
     }
 }

@@ -111,7 +111,7 @@ fn rejected_logins_say_what_is_missing() {
         (AuthError::NeedsCsrfToken, "GET /api/docs", 403, "X-CSRF-Token"),
     ] {
         let problem = send(&world, Err(rejection), path, &[], &Value::Null).assert_problem(status, "denied");
-        assert!(problem["what"].as_str().is_some_and(|what| what.contains(word)), "{problem}");
+        assert!(problem["detail"].as_str().is_some_and(|text| text.contains(word)), "{problem}");
     }
     assert_eq!(send(&world, Err(AuthError::NeedsCode), "GET /api/docs", &[], &Value::Null).status, 200);
 }

@@ -31,7 +31,7 @@ fn misformatted_times(value: &Value) -> Vec<&Value> {
     if number.is_some_and(is_time) { vec![value] } else { Vec::new() }
 }
 
-/// Endpoints that are not checked: the API description itself, and those whose data only a running server
+/// Endpoints that are not checked: the API description itself, and endpoints whose data only a running server
 /// has.
 const UNCHECKED_ENDPOINTS: &[&str] = &[
     "/api/jobs/{id}",
@@ -140,8 +140,8 @@ fn detects_times_in_other_formats() {
     let seconds = START_S + 5;
     for wrong in [
         json!(seconds),
-        json!([{ "made": (seconds * 1_000_000_000).to_string() }]),
-        json!({ "made": seconds * 1000 }),
+        json!([{ "created_at": (seconds * 1_000_000_000).to_string() }]),
+        json!({ "created_at": seconds * 1000 }),
         json!("2026-01-01T02:00:00+01:00"),
         json!("2026-01-01"),
     ] {

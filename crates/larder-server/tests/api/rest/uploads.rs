@@ -155,7 +155,7 @@ fn rejects_chunks_with_the_wrong_length_or_hash() {
     }
     let misnamed = b"--x1\r\nContent-Disposition: form-data; name=\"file\"\r\n\r\nx\r\n--x1--\r\n".to_vec();
     let rejected = send_chunk(&world, &ann, &upload, 0, &[FORM], misnamed);
-    assert_eq!(rejected.json()["what"], "chunk_file: missing");
+    assert_eq!(rejected.json()["detail"], "chunk_file: missing");
     for number in ["x", "-1", "+1", "1.0", "99999999999999999999"] {
         let line = format!("POST {upload}/chunk/{number}");
         send_bytes(&world, Ok(&ann), &line, &[BYTES], chunk.to_vec()).assert_problem(400, "invalid");

@@ -54,7 +54,7 @@ pub fn noise_from(state: &AtomicU64, bytes: &mut [u8]) {
     }
 }
 
-/// Returns `len` bytes that differ from those of every other call.
+/// Returns `len` bytes that are different on every call.
 pub fn random(len: usize) -> Vec<u8> {
     let mut seed = [0; 8];
     noise(&mut seed);
@@ -101,7 +101,7 @@ impl TestResponse {
         assert_eq!((&problem["status"], &problem["kind"]), (&Value::from(status), &Value::from(kind)));
         let code = problem["code"].as_str().and_then(larder_core::ErrorCode::from_name);
         assert!(code.is_some(), "{problem}");
-        assert!(problem["title"].is_string() && problem["what"].is_string(), "{problem}");
+        assert!(problem["title"].is_string() && problem["detail"].is_string(), "{problem}");
         problem
     }
 }

@@ -62,7 +62,7 @@ fn link_is_invalid_after_expiry_replacement_or_logout() {
     services.logins().revoke_session(&ann, &session).expect("the session is revoked");
     assert!(!works(&secret));
     let (secret, _) = create_link();
-    let new = NewPassword { password: PASSWORD.repeat(2), end_devices: false };
+    let new = NewPassword { password: PASSWORD.repeat(2), revoke_devices: false };
     services.accounts().change_password(&ann, &new, None).expect("the password changes");
     assert!(!works(&secret));
 }

@@ -17,7 +17,7 @@ const PRESENT: u8 = 0x01;
 const VERIFIED: u8 = 0x04;
 const HAS_KEY: u8 = 0x40;
 
-/// An authenticator without a signature counter, like those that sync their passkeys.
+/// An authenticator without a signature counter, like authenticators that sync their passkeys.
 #[derive(Clone, Copy)]
 struct Authenticator {
     /// The byte that is repeated to form the credential id.
@@ -212,7 +212,7 @@ fn password_login_can_require_a_passkey_until_an_admin_resets_it() {
     assert!(services.callers().is_still_valid(&authenticated) && verify_code(&signature).is_none());
     assert_eq!(error_kind(services.logins().remove_passkey(&authenticated, &passkey.id)), ErrorKind::Denied);
 
-    change(&services, "ann", UserChange { end_passkeys: true, ..UserChange::default() });
+    change(&services, "ann", UserChange { remove_passkeys: true, ..UserChange::default() });
     assert!(services.callers().is_still_valid(&password_only));
     assert_eq!(
         error_kind(services.logins().log_in_with_passkey(&OWN.sign(&services, &store), None)),

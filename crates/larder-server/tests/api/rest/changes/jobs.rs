@@ -53,7 +53,10 @@ fn long_copy_reports_progress_and_its_result() {
 
     resume.send(()).expect("the copy waits");
     let finished = state(&world, &ann, &job, |state| !state["status"].is_null());
-    assert_eq!((&finished["status"], &finished["answer"]["results"][0]["path"]), (&json!(200), &json!("b")));
+    assert_eq!(
+        (&finished["status"], &finished["response"]["results"][0]["path"]),
+        (&json!(200), &json!("b"))
+    );
     assert_eq!(read(&world, &ann, "entries?path=b")["total"], 1500);
     ok(&world, &ann, &format!("DELETE {job}"), Value::Null);
     send(&world, Ok(&ann), &format!("GET {job}"), &[], &Value::Null).assert_problem(404, "not-found");
@@ -69,7 +72,7 @@ fn canceled_copy_leaves_nothing_behind() {
     resume.send(()).expect("the copy waits");
     let finished = state(&world, &ann, &job, |state| !state["status"].is_null());
     assert_eq!(
-        finished["answer"]["results"][0]["problem"]["what"], "the operation was canceled",
+        finished["response"]["results"][0]["problem"]["message"], "the operation was canceled",
         "{finished}"
     );
     assert_eq!(names(&read(&world, &ann, "entries")), ["a"]);
