@@ -221,6 +221,11 @@ impl Leases {
     pub fn protects(&self, id: &ChunkId) -> bool {
         self.0.chunks.lock().contains(id.prefix())
     }
+
+    /// Returns a counter that increases whenever [`Leases::protects`] may have become false for a chunk.
+    pub fn release_count(&self) -> u64 {
+        self.0.chunks.lock().release_count()
+    }
 }
 
 /// Protects the chunks of one writer from garbage collection until they are referenced. Dropping the lease

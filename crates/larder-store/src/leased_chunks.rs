@@ -23,6 +23,8 @@ pub(crate) struct LeasedChunks {
     /// The bitmap for the chunks of large leases. It also takes the chunks of leases released during a sweep,
     /// once there are too many to list. Empty when unused.
     bitmap: Vec<u64>,
+    /// How many times chunks may have lost their protection.
+    release_count: u64,
 }
 
 impl LeasedChunks {
@@ -63,7 +65,13 @@ impl LeasedChunks {
             }
         }
         self.free_unused_bitmap();
+        self.release_count += u64::from(had_chunks);
         had_chunks
+    }
+
+    /// Returns how many times chunks may have lost their protection.
+    pub(crate) fn release_count(&self) -> u64 {
+        self.release_count
     }
 
     /// Keeps protecting the chunks of leases released from now on, until [`LeasedChunks::end_sweep`].
@@ -73,7 +81,8 @@ impl LeasedChunks {
 
     /// Forgets the chunks of released leases.
     pub(crate) fn end_sweep(&mut self) {
-        self.released_during_sweep = None;
+        let released = self.released_during_sweep.take().unwrap_or_default();
+        self.release_count += u64::from(!released.is_empty() || !self.bitmap.is_empty());
         self.free_unused_bitmap();
     }
 

@@ -46,10 +46,19 @@ struct ChunkList {
 /// The last attempt to rebuild the list.
 #[derive(Clone, Copy)]
 struct ListAttempt {
-    /// The log size before the attempt. Any change to the store changes this size.
-    log_bytes: Option<u64>,
+    /// The state of the store before the attempt.
+    change_token: ChangeToken,
     finished_at: Instant,
     duration: Duration,
+}
+
+/// Changes whenever the list may have become stale.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct ChangeToken {
+    /// Any write to the store changes the log size.
+    log_bytes: Option<u64>,
+    /// The list omits leased chunks, and releasing a lease writes nothing to the log.
+    lease_release_count: u64,
 }
 
 impl ServedChunks {
@@ -113,7 +122,7 @@ impl ServedChunks {
     /// `idle_factor` times the duration of the last rebuild has passed. This check is cheap.
     pub fn is_refresh_due(&self, idle_factor: u32) -> bool {
         let is_old = |last_attempt: ListAttempt| {
-            last_attempt.log_bytes != self.store.log_bytes().ok()
+            last_attempt.change_token != self.change_token()
                 && last_attempt.finished_at.elapsed() >= last_attempt.duration * idle_factor
         };
         self.last_attempt.try_lock().is_some_and(|last_attempt| last_attempt.is_none_or(is_old))
@@ -123,13 +132,20 @@ impl ServedChunks {
     pub fn refresh(&self) {
         let Some(mut last_attempt) = self.last_attempt.try_lock() else { return };
         let start = Instant::now();
-        let log_bytes = self.store.log_bytes().ok();
+        let change_token = self.change_token();
         match self.ids() {
             Ok(ids) => self.replace_list(&ids),
             Err(error) => tracing::debug!(%error, "failed to list chunks"),
         }
         *last_attempt =
-            Some(ListAttempt { log_bytes, finished_at: Instant::now(), duration: start.elapsed() });
+            Some(ListAttempt { change_token, finished_at: Instant::now(), duration: start.elapsed() });
+    }
+
+    fn change_token(&self) -> ChangeToken {
+        ChangeToken {
+            log_bytes: self.store.log_bytes().ok(),
+            lease_release_count: self.store.leases().release_count(),
+        }
     }
 
     fn replace_list(&self, ids: &[ChunkId]) {

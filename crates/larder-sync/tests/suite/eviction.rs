@@ -15,7 +15,11 @@ const ENOSPC: i32 = 28;
 /// Longer than the time taken by an eviction that frees nothing.
 const SHORT_WAIT: Duration = Duration::from_millis(200);
 
-fn open_mirror(folder: &Path, settings: log::LogSettings, trace: Option<Arc<IoTrace>>) -> Maintenance {
+pub(crate) fn open_mirror(
+    folder: &Path,
+    settings: log::LogSettings,
+    trace: Option<Arc<IoTrace>>,
+) -> Maintenance {
     let random: fn(&mut [u8]) = |bytes| bytes.fill(7);
     let deps = log::LogDeps { boot_id: String::new(), random, key: None, trace };
     let store = LogStore::open(folder, settings, &deps).expect("the store opens");

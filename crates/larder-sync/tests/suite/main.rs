@@ -10,5 +10,6 @@ mod order;
 mod pinning;
 mod publishing;
 mod salvage;
+mod served_chunks;
 mod server_state;
 mod simulation;
