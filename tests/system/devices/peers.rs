@@ -172,8 +172,14 @@ fn fetch_falls_back_from_slow_or_dead_peers() {
     run_command(&seeder, &["limit", "--up", "64KiB/s"]);
     let reader = world.device();
     wait_for_peers(&reader.env, 1);
-    assert!(reader.read("first") == first);
-    assert!(peer_bytes(&seeder.env, "sent_bytes")[0] > 0, "the peer was not tried");
+    // A device requests Bloom filters only while it fetches, and uses the server as long as a filter is late
+    // or outdated. Repeat the download until the reader has a filter that covers the file.
+    let is_peer_tried = eventually(|| {
+        run_command(&reader, &["free", &reader.path("first").display().to_string()]);
+        assert!(reader.read("first") == first);
+        peer_bytes(&seeder.env, "sent_bytes")[0] > 0
+    });
+    assert!(is_peer_tried, "the peer was not tried");
     assert!(peer_bytes(&reader.env, "received_bytes")[0] < 3 * MIB, "the peer's rate limit applies");
 
     run_command(&seeder, &["limit", "--up", "2MiB/s"]);

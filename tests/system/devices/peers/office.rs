@@ -4,7 +4,7 @@ use super::{TIMEOUT_SECS, peer_bytes, server_bytes, wait_for_peers};
 use crate::support::namespace::Namespace;
 use crate::support::server::{Server, TestEnv};
 use crate::support::world::MIB;
-use crate::support::{is_scaled_up, missing_requirement, scaled, skip};
+use crate::support::{eventually, is_scaled_up, missing_requirement, scaled, skip};
 use larder_testkit::Random;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -109,6 +109,21 @@ fn read(device: &TestEnv, part: Range<u64>) {
     io::copy(&mut part, &mut io::sink()).unwrap_or_else(|e| panic!("{e}\n{}", device.log()));
 }
 
+/// Waits until a device has Bloom filters that cover the video up to each offset in `ends`. A device requests
+/// filters only while it fetches, so this reads backward from each offset until the server is not needed.
+#[track_caller]
+fn wait_for_filters(device: &TestEnv, mut ends: [u64; 2]) {
+    let is_served_by_peers = eventually(|| {
+        let before = server_bytes(device);
+        for end in &mut ends {
+            *end = end.checked_sub(MIB as u64).expect("the peers advertise the video");
+            read(device, *end..*end + 1);
+        }
+        server_bytes(device) == before
+    });
+    assert!(is_served_by_peers, "{}", device.log());
+}
+
 #[test]
 fn two_peers_with_half_a_file_each_outrun_a_slow_server() {
     let video_mib = scaled(64).min(1024);
@@ -129,12 +144,14 @@ fn two_peers_with_half_a_file_each_outrun_a_slow_server() {
     office.server_env.run(&["limit", "--down", "1MiB/s"], TIMEOUT_SECS).ok();
     let (running, third) = office.device(&[]);
     wait_for_peers(&third, 2);
+    wait_for_filters(&third, [total_bytes / 2, total_bytes]);
+    let server_bytes_before = server_bytes(&third);
     let two_peer_speed = office.read_all(&third);
     let shares = peer_bytes(&third, "received_bytes");
     let text = third.run(&["status"], TIMEOUT_SECS).ok().stdout;
     println!("{text}{two_peer_speed:.0} MiB/s from two peers with a half each");
     assert!(shares.iter().all(|share| *share as u64 > total_bytes / 4), "{shares:?}");
-    assert!((server_bytes(&third) as u64) < total_bytes / 8, "{text}");
+    assert!(((server_bytes(&third) - server_bytes_before) as u64) < total_bytes / 8, "{text}");
     assert!(text.contains(" from peers") && text.matches(" at 10.9.0.").count() == 2, "{text}");
     let _envs = halves.map(|(running, env)| (running.stop(), env));
     if let Some(server_speed) = server_speed {
