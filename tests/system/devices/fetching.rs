@@ -175,8 +175,9 @@ fn higher_priorities_come_first() {
     assert_eq!((top_folder(0), top_folder(40), top_folder(80)), (Some("high"), Some("middle"), Some("low")));
     let done = |folder: &str| fetches(&world, folder).iter().filter(|file| file["state"] == "done").count();
     // The counts are ranges, because each file is one request and up to eight requests run at the same time,
-    // so files do not finish in exactly the order in which they start.
-    for (mib, high, middle) in [(5, 9..=20, 0..=0), (15, 33..=40, 9..=20)] {
+    // so files do not finish in exactly the order in which they start. At most 60 files fit in 15 MiB, and
+    // each of up to seven stalled high-priority requests leaves its share to a file of middle priority.
+    for (mib, high, middle) in [(5, 9..=20, 0..=0), (15, 33..=40, 9..=27)] {
         world.proxy.pause_at(Some(mib * MIB));
         world.device.run(&["resume", "--down"], 30).ok();
         let has_expected_progress =
