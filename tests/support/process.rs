@@ -1,5 +1,7 @@
 //! Runs external commands with timeouts.
 
+use super::eventually;
+use std::fs::{self, DirEntry};
 use std::io::{Read, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -152,6 +154,19 @@ impl RunningProcess {
 pub fn signal(id: i32, signal: i32) {
     // SAFETY: kill(2) touches no memory, and the id belongs to a child of ours.
     unsafe { libc::kill(id, signal) };
+}
+
+/// Suspends a process with SIGSTOP, and waits until each of its threads has stopped. kill(2) returns earlier,
+/// while a thread may still accept or respond to a request.
+#[track_caller]
+pub fn freeze(id: i32) {
+    signal(id, libc::SIGSTOP);
+    let is_stopped = |thread: DirEntry| {
+        let stat = fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
+        stat.rsplit_once(") ").is_some_and(|(_, fields)| fields.starts_with('T'))
+    };
+    let threads = || fs::read_dir(format!("/proc/{id}/task")).expect("the process exists").flatten();
+    assert!(eventually(|| threads().all(is_stopped)), "the process does not stop");
 }
 
 /// Reaps `child` in a thread, so that callers can wait for it with a timeout.

@@ -8,7 +8,7 @@ mod replaced;
 pub mod toolchain;
 
 use crate::support::eventually;
-use crate::support::process::signal;
+use crate::support::process::{freeze, signal};
 use crate::support::remote::{MIB, RemoteWorld, errno, names};
 use larder_testkit::load::assert_within;
 use rustix::io::Errno;
@@ -240,7 +240,7 @@ fn unresponsive_server_delays_reads_only_until_the_deadline() {
     world.put("third", &world.random_bytes(4 * MIB));
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()).len(), 3);
-    signal(world.server().id(), libc::SIGSTOP);
+    freeze(world.server().id());
     let started = Instant::now();
     assert_eq!(errno(world.read("file")), Some(Errno::TIMEDOUT.raw_os_error()));
     assert_within(started.elapsed(), Duration::from_secs(15), "a read from an unresponsive server");
@@ -269,7 +269,7 @@ fn unresponsive_server_delays_applications_only_once() {
     all_names.iter().for_each(|name| world.put(name, &world.random_bytes(MIB)));
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), all_names);
-    signal(world.server().id(), libc::SIGSTOP);
+    freeze(world.server().id());
     let started = Instant::now();
     let readers = all_names.iter().cycle().take(16).map(|name| {
         let file = world.file(name);

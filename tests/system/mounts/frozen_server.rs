@@ -6,7 +6,7 @@
 mod changes;
 
 use crate::support;
-use crate::support::process::{self, signal};
+use crate::support::process::{self, freeze, signal};
 use crate::support::remote::{MIB, RemoteWorld, errno, names};
 use crate::support::server::{Server, TestEnv};
 use crate::support::{missing_requirement, skip};
@@ -30,24 +30,6 @@ fn run_without_hanging(program: &str, arguments: &[&str]) -> i32 {
     let output = process::run(Command::new(program).args(arguments).current_dir("/"), COMMAND_TIMEOUT_SECS);
     assert!(output.status.is_some(), "{program} hangs: {output}");
     output.code()
-}
-
-/// Suspends a server with SIGSTOP, and waits until each of its threads has stopped. Until then, a thread
-/// might still accept a kernel request, which would then be stuck until the server resumes.
-fn freeze(server: i32) {
-    signal(server, libc::SIGSTOP);
-    let threads = || fs::read_dir(format!("/proc/{server}/task")).expect("the server is running");
-    let is_running = |thread: std::io::Result<fs::DirEntry>| {
-        let stat = fs::read_to_string(thread.expect("the entry is readable").path().join("stat"))
-            .unwrap_or_default();
-        !stat.rsplit(')').next().is_some_and(|rest| rest.trim_start().starts_with('T'))
-    };
-    let mut polls = 0;
-    while threads().any(is_running) {
-        assert!(polls < COMMAND_TIMEOUT_SECS * 10, "the server did not stop");
-        polls += 1;
-        assert_eq!(run_without_hanging("sleep", &["0.1"]), 0);
-    }
 }
 
 fn path_str(path: &Path) -> &str {

@@ -3,12 +3,12 @@
 //! unresponsive.
 
 use super::{MOUNT_TIMEOUT_SECS, Sharing, VIDEO};
-use crate::support::process::signal;
+use crate::support::process::{freeze, signal};
 use crate::support::server::TestEnv;
 use crate::support::world::publish;
 use crate::support::{eventually, missing_requirement, skip, within};
 use larder_core::ChunkId;
-use std::fs::{self, DirEntry, File};
+use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, UNIX_EPOCH};
@@ -29,17 +29,6 @@ const NOTES: usize = 12;
 /// Number of ordinary files that are written on the server in the meantime.
 const OTHER_FILES: usize = 100;
 
-/// Stops a process, and waits until none of its threads runs.
-#[track_caller]
-fn stop(id: i32) {
-    signal(id, libc::SIGSTOP);
-    let is_stopped = |thread: DirEntry| {
-        fs::read_to_string(thread.path().join("status")).is_ok_and(|status| status.contains("State:\tT"))
-    };
-    let threads = || fs::read_dir(format!("/proc/{id}/task")).expect("the process exists").flatten();
-    assert!(eventually(|| threads().all(is_stopped)), "the process does not stop");
-}
-
 /// Returns true if a process has read part of the video, but not all of it. Source: proc_pid_fdinfo(5).
 fn is_reading(id: i32) -> bool {
     let opened = fs::read_dir(format!("/proc/{id}/fd")).into_iter().flatten().flatten();
@@ -58,7 +47,7 @@ fn is_reading(id: i32) -> bool {
 fn stop_while_reading(id: i32) -> bool {
     within(CATCH_WINDOW, || {
         // The process runs for only a few milliseconds between two checks.
-        stop(id);
+        freeze(id);
         let is_reading = is_reading(id);
         if !is_reading {
             signal(id, libc::SIGCONT);
@@ -76,7 +65,7 @@ fn changes_are_published_after_an_inotify_overflow() {
     let max_events = fs::read_to_string(MAX_QUEUED_EVENTS_PATH).expect("the setting is read");
     let max_events: usize = max_events.trim().parse().expect("the text is a number");
 
-    stop(publisher.id());
+    freeze(publisher.id());
     let temporary = sharing.folder.join("temporary");
     // Overflow the queue. Each iteration causes three events: the file is created, closed after writing, and
     // deleted.
@@ -144,7 +133,7 @@ fn unresponsive_owner_delays_only_changes_to_its_own_files() {
     let publisher = publish(&owner, &folder);
     let shared = home.mount_point().join("shared");
     assert!(eventually(|| notes.iter().all(|note| shared.join(note).exists())), "{}", home.log());
-    stop(publisher.id());
+    freeze(publisher.id());
     // To append to a file, the server needs its last chunk, which only the owner has.
     let append = |note: &String| -> std::io::Result<()> {
         File::options().append(true).open(shared.join(note))?.write_all(b"changed")
