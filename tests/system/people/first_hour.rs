@@ -69,8 +69,10 @@ fn one_command_shows_the_files_of_a_server_on_a_new_machine() {
 
     // Pass a path, because commands without one also see the mounts of other tests.
     let shared = shared.display().to_string();
-    let state = process::run(&mut user_command(&device, &["status", &shared]), TIMEOUT_SECS).ok();
-    assert!(state.stdout.contains(", connected") && state.stdout.contains("all sent"), "{state}");
+    let status = || process::run(&mut user_command(&device, &["status", &shared]), TIMEOUT_SECS).ok().stdout;
+    // The server has the file before the device receives the response to its commit.
+    let is_settled = |text: &str| text.contains(", connected") && text.contains("all sent");
+    assert!(eventually(|| is_settled(&status())), "{}", status());
     process::run(&mut user_command(&device, &["umount", &shared]), TIMEOUT_SECS).ok();
     server.stop();
 }
