@@ -19,13 +19,11 @@ pub mod websocket;
 pub mod world;
 
 #[allow(unused_imports, reason = "each test binary uses only some of it")]
-pub use larder_testkit::{is_scaled_up, scaled, setting, skip};
+pub use larder_testkit::{free_port, is_scaled_up, scaled, setting, skip};
 
 use std::cell::Cell;
 use std::io;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 /// Checks that all `programs` are installed and, if `mount` is set, that FUSE is available. Returns a message
@@ -118,20 +116,6 @@ pub fn retry_on_errno<T>(codes: &[i32], work: impl Fn() -> io::Result<T>) -> io:
         code.is_none_or(|code| !codes.contains(&code))
     });
     last.take().expect("the work was done at least once")
-}
-
-/// Returns an unused local port. It lies below the ephemeral range, so the kernel will not assign it to an
-/// outgoing connection.
-pub fn free_port() -> u16 {
-    static PORTS_TRIED: AtomicU16 = AtomicU16::new(0);
-    // Start at a different port in each test process.
-    let first = 20_000 + (std::process::id() % 1000) as u16 * 10;
-    loop {
-        let port = first + PORTS_TRIED.fetch_add(1, Ordering::Relaxed);
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
 }
 
 /// Returns true if the test runs as root.

@@ -7,8 +7,8 @@
 //!   and [`faulty`] injects errors into a store or catalog.
 //! - Real services: [`bucket`] runs an S3 store, and [`postgres`] runs PostgreSQL. Call [`skip`] if a
 //!   prerequisite is missing.
-//! - Helpers: [`load`] has time limits that tolerate a busy machine, [`log`] captures log output, and
-//!   [`million`] fills a very large folder.
+//! - Helpers: [`load`] has time limits that tolerate a busy machine, [`log`] captures log output,
+//!   [`free_port`] reserves a port, and [`million`] fills a very large folder.
 //!
 //! # Example
 //!
@@ -30,6 +30,7 @@ pub mod load;
 pub mod log;
 pub mod million;
 pub mod objects;
+mod ports;
 pub mod postgres;
 mod random;
 mod served_chunks;
@@ -38,6 +39,7 @@ mod settings;
 pub mod tree_model;
 
 pub use fuzz::{fuzz, fuzz_text, mutate};
+pub use ports::free_port;
 pub use random::Random;
 pub use served_chunks::{ChunkFault, ServedChunks};
 pub use server::{Fault, Request, Server, ServerHook};

@@ -7,11 +7,8 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-/// The port for this process's next server. It is outside the kernel's ephemeral port range.
-static NEXT_PORT: AtomicU16 = AtomicU16::new(15_432);
 /// The timeout for a server to start, exit or change its role.
 const STATE_CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The user `larder` needs no password, and all others do.
@@ -87,7 +84,7 @@ impl Postgres {
         cleaner.args(["-c", CLEANUP_SCRIPT, &folder]).process_group(0);
         cleaner.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let cleaner = cleaner.spawn().expect("the shell starts");
-        let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
+        let port = crate::free_port();
         Self { bin_dir, folder: folder.into(), machine, port, server: None, cleaner }
     }
 

@@ -4,7 +4,7 @@ mod acme;
 
 use crate::support::process::{self, ProcessOutput, on_terminal, signal};
 use crate::support::server::{PASSWORD, TestEnv};
-use crate::support::{eventually, missing_requirement, skip};
+use crate::support::{eventually, free_port, missing_requirement, skip};
 
 fn make_certificate(env: &TestEnv, name: &str) {
     let cert = env.path("cert.pem");
@@ -65,7 +65,7 @@ fn self_signed_server_is_trusted_by_its_fingerprint() {
 
 #[test]
 fn login_is_not_downgraded_from_https_to_http() {
-    let env = TestEnv::new().with_args(&["--tls-self-signed"]);
+    let env = TestEnv::new().on_port(free_port()).with_args(&["--tls-self-signed"]);
     let server = env.start();
     let address = server.address();
     let status = env.json(&["status"], 60);

@@ -1,7 +1,8 @@
 //! Runs Garage, an S3-compatible object store, as a single node that fsyncs every write before acknowledging
 //! it.
 
-use super::{Bucket, BucketServer, free_address};
+use super::{Bucket, BucketServer};
+use crate::free_port;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt;
@@ -33,7 +34,7 @@ impl Garage {
     /// Starts a new store, and creates its bucket and access key.
     pub(super) fn new(address: SocketAddr) -> Self {
         let folder = TempDir::with_prefix("garage-").expect("the temporary folder is created");
-        let rpc = free_address(Ipv4Addr::LOCALHOST.into());
+        let rpc = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
         // Compression is off because encrypted objects do not compress.
         let settings = format!(
             "metadata_dir = 'meta'\ndata_dir = 'data'\nmetadata_fsync = true\ndata_fsync = true\n\

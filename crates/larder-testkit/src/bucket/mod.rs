@@ -6,18 +6,12 @@
 mod endpoint;
 mod garage;
 
+use crate::free_port;
 use crate::objects::MemoryObjects;
 use endpoint::Endpoint;
 use garage::Garage;
 use parking_lot::Mutex;
-use std::hash::{BuildHasher, RandomState};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
-use std::ops::Range;
-
-/// These ports are outside Linux's ephemeral range, so a store's port stays free while the store is down.
-const PORTS: Range<u64> = 10_000..30_000;
-/// How many ports are tried.
-const MAX_PORT_ATTEMPTS: u64 = 100;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// An S3 store with one bucket and one access key, served over plain HTTP. Its objects are deleted when it is
 /// dropped.
@@ -61,14 +55,14 @@ impl Bucket {
             println!("garage is not on the PATH: the bucket is in memory");
             return Self::in_memory(ip, MemoryObjects::new());
         }
-        let address = free_address(ip);
+        let address = SocketAddr::new(ip, free_port());
         Self { address, server: Mutex::new(Box::new(Garage::new(address))), objects: None }
     }
 
     /// Starts a store that serves `objects`, including their fault injection and counters. Object names
     /// include the prefix. This store checks the access key ID, but not signatures.
     pub fn in_memory(ip: IpAddr, objects: MemoryObjects) -> Self {
-        let address = free_address(ip);
+        let address = SocketAddr::new(ip, free_port());
         let server = Box::new(Endpoint::new(address, objects.clone()));
         Self { address, server: Mutex::new(server), objects: Some(objects) }
     }
@@ -120,13 +114,4 @@ impl Drop for Bucket {
     fn drop(&mut self) {
         self.kill();
     }
-}
-
-fn free_address(ip: IpAddr) -> SocketAddr {
-    // Do not use the test seed here, because all tests share it and would pick the same port.
-    let random = RandomState::new();
-    let ports = (0..MAX_PORT_ATTEMPTS)
-        .map(|number| PORTS.start + random.hash_one(number) % (PORTS.end - PORTS.start));
-    let mut addresses = ports.map(|port| SocketAddr::new(ip, port as u16));
-    addresses.find(|address| TcpListener::bind(address).is_ok()).expect("a port of this address is free")
 }
