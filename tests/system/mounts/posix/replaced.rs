@@ -267,7 +267,13 @@ fn copies_of_a_constantly_replaced_file_are_never_torn() {
     let to = folder.path().join("copy");
     let copy = |program: &str| match program {
         "cat" => fs::write(&to, fs::read(&from).expect("the file is read")).expect("the file is written"),
-        _ => drop(process::run(Command::new(program).args([&from, &to]), 60).ok()),
+        _ => assert!(eventually(|| {
+            let output = process::run(Command::new(program).args([&from, &to]).env("LC_ALL", "C"), 60);
+            // GNU cp copies nothing if the inode changes between its stat(2) and open(2), as on a local disk.
+            let is_skipped = output.stderr.contains("replaced while being copied");
+            assert!(output.code() == 0 || is_skipped, "{output}");
+            !is_skipped
+        })),
     };
     std::thread::scope(|scope| {
         let copies = scope.spawn(|| {
