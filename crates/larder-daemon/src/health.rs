@@ -97,7 +97,7 @@ impl Health {
         let is_full = self.opened.backup().is_some() && is_disk_full(self.opened.data());
         let checks = [
             (HealthWarning::Replaced, backup.role == Role::Replaced),
-            (HealthWarning::PastView, backup.role == Role::View),
+            (HealthWarning::RestorePointView, backup.role == Role::View),
             (HealthWarning::MissingSegments, store.missing_segments().is_some()),
             (HealthWarning::DamagedFiles, scrub.as_ref().is_some_and(|scrub| scrub.damaged_files > 0)),
             (HealthWarning::IncompleteScrub, scrub.as_ref().is_some_and(|scrub| !scrub.is_complete)),
@@ -105,7 +105,7 @@ impl Health {
             (HealthWarning::BackupLate, backup.role != Role::Replaced && !backup.is_healthy()),
             (HealthWarning::LowSpace, available_bytes < MIN_FREE_BYTES || is_full),
             (HealthWarning::CertificateExpiring, expires_soon),
-            (HealthWarning::FewOpenFiles, open_file_limit() < MIN_OPEN_FILES),
+            (HealthWarning::LowOpenFileLimit, open_file_limit() < MIN_OPEN_FILES),
         ];
         let warnings =
             checks.into_iter().filter_map(|(warning, applies)| applies.then_some(warning)).collect();

@@ -154,7 +154,7 @@ fn warnings() -> ArrayBuilder {
 fn warning() -> ObjectBuilder {
     words::one_of(&[
         "replaced",
-        "past_view",
+        "restore_point_view",
         "missing_segments",
         "damaged_files",
         "incomplete_scrub",
@@ -162,7 +162,7 @@ fn warning() -> ObjectBuilder {
         "backup_late",
         "low_space",
         "certificate_expiring",
-        "few_open_files",
+        "low_open_file_limit",
     ])
 }
 
@@ -175,7 +175,7 @@ mod tests {
         use HealthWarning::*;
         let all = [
             Replaced,
-            PastView,
+            RestorePointView,
             MissingSegments,
             DamagedFiles,
             IncompleteScrub,
@@ -183,7 +183,7 @@ mod tests {
             BackupLate,
             LowSpace,
             CertificateExpiring,
-            FewOpenFiles,
+            LowOpenFileLimit,
         ];
         assert_eq!(serde_json::json!(warning().build())["enum"], serde_json::json!(all));
     }

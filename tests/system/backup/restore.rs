@@ -100,7 +100,7 @@ fn point_in_time_view_does_not_modify_the_backup() {
         let view = past_env.start();
         assert_eq!(get(&mut view.client(), "letter"), b"first");
         put(&mut view.client(), "note", b"goes nowhere");
-        assert!(warnings(&mut view.client()).contains(&json!("past_view")));
+        assert!(warnings(&mut view.client()).contains(&json!("restore_point_view")));
         assert!(
             past_env
                 .run(&["backup", "status"], TIMEOUT_SECS)

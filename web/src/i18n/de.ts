@@ -400,7 +400,7 @@ export const features: FeatureTexts = {
         "Ein anderer Server führt dieses Laufwerk weiter",
         "Änderungen hier sind in keiner Kopie. Sichere die Dateien, die du brauchst, und beende diesen Server.",
       ],
-      past_view: [
+      restore_point_view: [
         "Dieser Server zeigt das Laufwerk, wie es früher war",
         "Änderungen hier gehen verloren. Lade herunter, was du brauchst, und beende diesen Server.",
       ],
@@ -432,7 +432,7 @@ export const features: FeatureTexts = {
         "Das Zertifikat endet bald und wurde nicht erneuert",
         "Erneuere es, sonst lehnen Browser und Geräte diesen Server ab. `larder status` zeigt den Tag.",
       ],
-      few_open_files: [
+      low_open_file_limit: [
         "Der Server darf zu wenige Dateien öffnen",
         "Erhöhe die Grenze mit `ulimit -n 65536` oder `LimitNOFILE=65536`, und starte ihn neu.",
       ],

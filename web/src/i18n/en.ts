@@ -403,7 +403,7 @@ export const features = {
         "Another server has taken over this drive",
         "Changes made here are not backed up. Save the files you need, then stop this server.",
       ],
-      past_view: [
+      restore_point_view: [
         "This server shows an earlier state of the drive",
         "Changes made here are not backed up. Download what you need, then stop this server.",
       ],
@@ -435,7 +435,7 @@ export const features = {
         "The certificate expires soon and has not been renewed",
         "Renew it, or browsers and devices will refuse to connect. `larder status` shows the expiration date.",
       ],
-      few_open_files: [
+      low_open_file_limit: [
         "The server’s open file limit is too low",
         "Raise the limit with `ulimit -n 65536` or `LimitNOFILE=65536`, then restart the server.",
       ],

@@ -48,8 +48,8 @@ pub enum HealthWarning {
     /// Another server was restored from this drive's backup and has taken it over, so changes made here are
     /// not backed up.
     Replaced,
-    /// The server only shows a point-in-time view of a drive.
-    PastView,
+    /// The server shows a restore point, and changes made here are not backed up.
+    RestorePointView,
     /// Segments of the log are missing.
     MissingSegments,
     /// The last scrub found damaged files.
@@ -65,7 +65,7 @@ pub enum HealthWarning {
     /// The certificate expires soon and has not been renewed.
     CertificateExpiring,
     /// The process's open file limit is too low.
-    FewOpenFiles,
+    LowOpenFileLimit,
 }
 
 /// A server's activity during one interval.
