@@ -4,7 +4,7 @@
 use super::Fetcher;
 use super::records::{self, FetchRecord};
 use super::requested_files::Phase;
-use super::residency::survey;
+use super::residency::scan;
 use super::scheduler::Scheduler;
 use larder_core::{Error, Node, NodeId, Result, Timestamp, name};
 use larder_device_proto::SendingPause;
@@ -137,7 +137,7 @@ impl Scheduler {
         let record = (command != FetchCommand::Cancel).then_some(file.request);
         if let Phase::Transferring { job, are_pages, .. } = file.phase {
             let progress = self.planner.progress(job, now).filter(|_| !are_pages);
-            if let (Some((_, local)), Some(progress)) = (&mut file.amounts, progress) {
+            if let (Some((_, local)), Some(progress)) = (&mut file.total_and_local, progress) {
                 *local = progress.done;
             }
             self.requested.set_phase(id, phase, now);
@@ -198,7 +198,7 @@ impl Fetcher {
     ///
     /// # Errors
     /// Index errors; `Unavailable` above [`MAX_REQUESTED_FILES`] files.
-    pub fn request_without_survey(&self, files: &[NodeId], priority: Priority, ttl: Duration) -> Result<()> {
+    pub fn request_without_scan(&self, files: &[NodeId], priority: Priority, ttl: Duration) -> Result<()> {
         let files_to_request = files.iter().map(|file| (*file, None)).collect();
         self.add_requests(files_to_request, FetchRecord::new(priority.number(), Some(ttl), None))
     }
@@ -287,17 +287,13 @@ impl IncompleteFiles {
             self.unlisted_folders.extend(node.is_folder().then_some(node.id));
             return Ok(());
         };
-        let file_survey = survey(chunks, root, None)?;
-        self.summary.local_bytes += file_survey.local.bytes;
-        if file_survey.missing.is_empty() {
+        let file_scan = scan(chunks, root, None)?;
+        self.summary.local_bytes += file_scan.local.bytes;
+        if file_scan.missing.is_empty() {
             self.summary.local_files += 1;
-        } else if self
-            .files_to_request
-            .insert(node.id, Some((file_survey.total, file_survey.local)))
-            .is_none()
-        {
+        } else if self.files_to_request.insert(node.id, Some((file_scan.total, file_scan.local))).is_none() {
             self.summary.files += 1;
-            self.summary.missing_bytes += file_survey.total.bytes - file_survey.local.bytes;
+            self.summary.missing_bytes += file_scan.total.bytes - file_scan.local.bytes;
         }
         if self.files_to_request.len() > MAX_REQUESTED_FILES { Err(too_many_files_error()) } else { Ok(()) }
     }

@@ -6,7 +6,7 @@
 //!
 //! See `docs/decisions/0580-focused-sync-in-the-planner.md`.
 
-use super::residency::{Survey, local_page};
+use super::residency::{ScanResult, local_page};
 use super::scheduler::Call;
 use super::{FetchState, Fetcher};
 use larder_core::{ChunkId, ManifestRoot, PageWalk, Result};
@@ -37,10 +37,10 @@ impl Fetcher {
 impl FetchState {
     /// Returns true if a requested file's missing chunks should be fetched from peers in a single call. If
     /// more than [`MAX_FETCH_CHUNKS`] chunks are missing, it is better to spread them over several sources.
-    pub(super) fn should_use_focused_sync(&self, survey: &Survey) -> bool {
+    pub(super) fn should_use_focused_sync(&self, scan: &ScanResult) -> bool {
         let fits =
-            survey.missing.len() <= MAX_FETCH_CHUNKS && survey.total.chunks <= BloomFilter::MAX_CHUNKS as u64;
-        fits && !survey.are_pages && self.source.peer_origin().is_some()
+            scan.missing.len() <= MAX_FETCH_CHUNKS && scan.total.chunks <= BloomFilter::MAX_CHUNKS as u64;
+        fits && !scan.are_pages && self.source.peer_origin().is_some()
     }
 
     /// Runs a focused sync for the `missing` chunks.

@@ -113,10 +113,9 @@ struct FetchState {
     idle_workers: IdleThreads,
     /// Signaled when the next planner or read deadline moves earlier.
     timer_cv: Condvar,
-    /// Signaled when a requested file is ready to be surveyed, which means scanning its manifest for missing
-    /// chunks.
+    /// Signaled when a requested file is ready to be scanned for missing chunks.
     feed_cv: Condvar,
-    /// Cancels a running survey on shutdown.
+    /// Cancels a running scan on shutdown.
     shutdown: Stop,
 }
 

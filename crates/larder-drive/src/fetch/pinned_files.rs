@@ -29,8 +29,8 @@ impl Fetcher {
     /// Fetches the missing chunks of a file.
     pub fn pin(&self, id: NodeId) -> Result<PinOutcome> {
         let shared = &*self.shared;
-        let survey = existing(shared.survey_file(id, None))?;
-        let Some(survey) = survey.filter(|survey| !survey.missing.is_empty()) else {
+        let scan = existing(shared.scan_file(id, None))?;
+        let Some(scan) = scan.filter(|scan| !scan.missing.is_empty()) else {
             return Ok(PinOutcome::Local);
         };
         let mut scheduler = shared.scheduler.lock();
@@ -44,7 +44,7 @@ impl Fetcher {
             return Ok(PinOutcome::QueueFull);
         }
         let request = FetchRecord { order: requested.next_order, ..FetchRecord::new(PRIORITY, None, None) };
-        requested.add(id, request, Some((survey.total, survey.local)), now);
+        requested.add(id, request, Some((scan.total, scan.local)), now);
         shared.pump(&mut scheduler, None);
         shared.feed_cv.notify_one();
         Ok(PinOutcome::Fetching)

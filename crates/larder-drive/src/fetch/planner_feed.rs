@@ -1,11 +1,10 @@
 //! Feeds the missing chunks of requested files to the planner, a limited number at a time.
 //!
-//! A single thread surveys each file, which means scanning its manifest for missing chunks. It does not hold
-//! the scheduler lock while doing so, so `offer_to_planner` checks whether the file was paused or canceled in
-//! the meantime.
+//! A single thread scans each file's manifest for missing chunks. It does not hold the scheduler lock while
+//! doing so, so `offer_to_planner` checks whether the file was paused or canceled in the meantime.
 
 use super::requested_files::Phase;
-use super::residency::{Survey, SurveyedPrefix, survey};
+use super::residency::{ScanResult, ScannedPrefix, scan};
 use super::scheduler::SchedulerGuard;
 use super::{FetchState, pinned_files, records};
 use larder_core::{Error, ErrorKind, NodeId, Result};
@@ -14,7 +13,7 @@ use parking_lot::MutexGuard;
 use std::time::Duration;
 
 impl FetchState {
-    /// Surveys requested files and passes their missing chunks to the planner, until shutdown.
+    /// Scans requested files and passes their missing chunks to the planner, until shutdown.
     pub(super) fn run_feed(&self) {
         let mut scheduler = self.scheduler.lock();
         while !scheduler.is_shut_down {
@@ -22,14 +21,14 @@ impl FetchState {
             let timer = scheduler.requested.fire_timers(now);
             if !scheduler.requested.stale_records.is_empty() {
                 MutexGuard::unlocked(&mut scheduler, || self.delete_stale_records());
-            } else if let Some((id, surveyed)) = scheduler.requested.next(now) {
-                let run_survey = || self.shutdown.scope(|| self.survey_file(id, surveyed));
-                let survey = MutexGuard::unlocked(&mut scheduler, run_survey);
+            } else if let Some((id, scanned_prefix)) = scheduler.requested.next(now) {
+                let run_scan = || self.shutdown.scope(|| self.scan_file(id, scanned_prefix));
+                let scan = MutexGuard::unlocked(&mut scheduler, run_scan);
                 if scheduler.is_shut_down {
-                    // Shutdown canceled the survey. Keep the request so that it resumes after a restart.
+                    // Shutdown canceled the scan. Keep the request so that it resumes after a restart.
                     return;
                 }
-                self.offer_to_planner(&mut scheduler, id, survey);
+                self.offer_to_planner(&mut scheduler, id, scan);
             } else if let Some(timer) = timer {
                 self.feed_cv.wait_until(&mut scheduler, self.instant(timer));
             } else {
@@ -54,25 +53,25 @@ impl FetchState {
         }
     }
 
-    /// Surveys a file, resuming after the prefix `surveyed` if one is given.
+    /// Scans a file, resuming after `scanned_prefix` if one is given.
     ///
     /// # Errors
-    /// `NotFound` if the node is no longer a file; errors from [`survey`].
-    pub(super) fn survey_file(&self, id: NodeId, surveyed: Option<SurveyedPrefix>) -> Result<Survey> {
+    /// `NotFound` if the node is no longer a file; errors from [`scan`].
+    pub(super) fn scan_file(&self, id: NodeId, scanned_prefix: Option<ScannedPrefix>) -> Result<ScanResult> {
         let node = self.catalog.node(id)?;
         let root =
             node.manifest_root().ok_or_else(|| Error::not_found(format!("node {id} is not a file")))?;
-        survey(&*self.chunks, root, surveyed)
+        scan(&*self.chunks, root, scanned_prefix)
     }
 
-    fn offer_to_planner(&self, scheduler: &mut SchedulerGuard<'_>, id: NodeId, survey: Result<Survey>) {
+    fn offer_to_planner(&self, scheduler: &mut SchedulerGuard<'_>, id: NodeId, scan: Result<ScanResult>) {
         let now = self.now();
-        let Some(file) = scheduler.requested.files.get_mut(&id).filter(|file| file.phase == Phase::Surveying)
+        let Some(file) = scheduler.requested.files.get_mut(&id).filter(|file| file.phase == Phase::Scanning)
         else {
             return;
         };
-        let survey = match survey {
-            Ok(survey) => survey,
+        let scan = match scan {
+            Ok(scan) => scan,
             Err(error) => {
                 let reason = match error.kind() {
                     ErrorKind::NotFound => "the file no longer exists".to_owned(),
@@ -81,32 +80,32 @@ impl FetchState {
                 return scheduler.requested.set_phase(id, Phase::failed(reason), now);
             }
         };
-        file.amounts = Some((survey.total, survey.local));
-        if survey.missing.is_empty() {
-            return scheduler.requested.finish_survey(id, now);
+        file.total_and_local = Some((scan.total, scan.local));
+        if scan.missing.is_empty() {
+            return scheduler.requested.finish_scan(id, now);
         }
-        file.surveyed = survey.surveyed;
+        file.scanned_prefix = scan.scanned_prefix;
         let request = file.request;
         let urgency = match request.priority {
             pinned_files::PRIORITY => Urgency::Pin,
             number => Urgency::Requested(Priority::new(number).expect("the request had a valid priority")),
         };
-        let chunks = survey.missing.len();
-        let are_pages = survey.are_pages;
-        let is_focused = urgency != Urgency::Pin && self.should_use_focused_sync(&survey);
+        let chunks = scan.missing.len();
+        let are_pages = scan.are_pages;
+        let is_focused = urgency != Urgency::Pin && self.should_use_focused_sync(&scan);
         let job = scheduler.new_job();
         let transfer = TransferRequest {
             job,
             urgency,
             file: id,
-            chunks: survey.missing,
-            already_local: survey.local,
+            chunks: scan.missing,
+            already_local: scan.local,
             deadline: None,
             ttl: request.ttl_ms.map(Duration::from_millis),
         };
         let phase = match scheduler.transfer(now, transfer) {
             Ok(job) => Phase::Transferring { job, chunks, are_pages },
-            // The planner is full; the file is surveyed again later.
+            // The planner is full; the file is scanned again later.
             Err(_) => Phase::Backoff,
         };
         if is_focused {

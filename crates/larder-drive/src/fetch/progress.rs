@@ -1,5 +1,5 @@
 //! Reports the progress of requested files. Numbers come from the planner during a transfer, and otherwise
-//! from the last survey (the scan of a file's manifest for missing chunks).
+//! from the last scan of the file's manifest.
 
 use super::Fetcher;
 use super::commands::is_at_or_below;
@@ -62,11 +62,11 @@ impl Fetcher {
         let mut report = shared.scheduler.lock().report(shared.now());
         report.files.retain(|file| root == NodeId::ROOT || is_at_or_below(&*shared.catalog, file.node, root));
         for FileFetch { node, progress, .. } in &mut report.files {
-            // A file that was already paused at startup has not been surveyed yet.
+            // A file that was already paused at startup has not been scanned yet.
             if progress.total == Amount::default()
-                && let Ok(survey) = shared.survey_file(*node, None)
+                && let Ok(scan) = shared.scan_file(*node, None)
             {
-                (progress.total, progress.done) = (survey.total, survey.local);
+                (progress.total, progress.done) = (scan.total, scan.local);
             }
         }
         report.files.sort_by_key(|file| (file.progress.state, std::cmp::Reverse(file.priority), file.order));
@@ -102,7 +102,7 @@ impl Scheduler {
         };
         // Manifest pages do not count toward the file's progress.
         let active = active.filter(|_| !are_pages);
-        let (total, local) = file.amounts.unwrap_or_default();
+        let (total, local) = file.total_and_local.unwrap_or_default();
         let done = active.map_or(local, |job| job.done);
         let done = Amount { bytes: done.bytes.min(total.bytes), chunks: done.chunks.min(total.chunks) };
         let speed_bytes_per_s = active.map_or(0.0, |job| job.speed_bytes_per_s);

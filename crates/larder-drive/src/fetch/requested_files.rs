@@ -2,7 +2,7 @@
 //! goes through `set_phase`, which keeps the queues, timers and counters consistent.
 
 use super::records::{FetchRecord, FetchRecords, PauseFlags};
-use super::residency::SurveyedPrefix;
+use super::residency::ScannedPrefix;
 use larder_core::{Error, ErrorKind, NodeId};
 use larder_policy::plan::{JobId, JobOutcome};
 use larder_policy::{Amount, Tick, TransferState};
@@ -10,32 +10,32 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
-/// Once the planner holds this many chunks of one priority, no more files of that priority are surveyed
-/// (scanned for missing chunks). Each priority may overshoot by up to
-/// [`super::residency::MAX_CHUNKS_PER_SURVEY`], and the total still stays well within the planner's limit.
+/// Once the planner holds this many chunks of one priority, no more files of that priority are scanned for
+/// missing chunks. Each priority may overshoot by up to [`super::residency::MAX_CHUNKS_PER_SCAN`], and the
+/// total still stays well within the planner's limit.
 const MAX_CHUNKS_IN_PLANNER: usize = 8192;
 /// Number of finished files retained for progress reports.
 const MAX_FINISHED_FILES: usize = 1000;
-/// Maximum number of repeated surveys when the server no longer has a file's chunks. The file has probably
+/// Maximum number of repeated scans when the server no longer has a file's chunks. The file has probably
 /// changed, and the change event may still be in transit.
-const MAX_RESURVEYS: u32 = 10;
-/// Delay before each repeated survey.
-const RESURVEY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RESCANS: u32 = 10;
+/// Delay before each repeated scan.
+const RESCAN_DELAY: Duration = Duration::from_secs(1);
 
 /// The current phase of a file's fetch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Queued for a survey, which finds the missing chunks.
+    /// Queued for a scan, which finds the missing chunks.
     Waiting,
-    /// Being surveyed.
-    Surveying,
+    /// Being scanned.
+    Scanning,
     /// Some of its chunks, or manifest pages, are in the planner.
     Transferring {
         job: JobId,
         chunks: usize,
         are_pages: bool,
     },
-    /// Will be surveyed again when its timer fires.
+    /// Will be scanned again when its timer fires.
     Backoff,
     Paused,
     /// The fetch has reached a final state. Includes the reason if it failed.
@@ -59,13 +59,13 @@ impl Phase {
 pub(super) struct RequestedFile {
     pub(super) request: FetchRecord,
     pub(super) phase: Phase,
-    /// The total amount and the amount on this device, as of the last survey.
-    pub(super) amounts: Option<(Amount, Amount)>,
-    /// The start of the file that does not need to be surveyed again.
-    pub(super) surveyed: Option<SurveyedPrefix>,
-    /// True if the file was requested again since the last survey started, perhaps because it changed.
+    /// The size of the whole file and of the part that is on this device, as of the last scan.
+    pub(super) total_and_local: Option<(Amount, Amount)>,
+    /// The prefix of the file that does not need to be scanned again.
+    pub(super) scanned_prefix: Option<ScannedPrefix>,
+    /// True if the file was requested again since the last scan started, perhaps because it changed.
     is_requested_again: bool,
-    resurveys: u32,
+    rescans: u32,
     timer: Option<Tick>,
 }
 
@@ -108,7 +108,7 @@ impl RequestedFiles {
         self.files.get(&id).is_some_and(|file| file.phase == Phase::Paused)
     }
 
-    /// Iterates over the files of a priority that wait to be surveyed, in the order of their requests.
+    /// Iterates over the files of a priority that wait to be scanned, in the order of their requests.
     pub(super) fn waiting_with_priority(&self, priority: u8) -> impl Iterator<Item = NodeId> {
         let first = (Reverse(priority), 0, NodeId(0));
         let last = (Reverse(priority), u64::MAX, NodeId(u64::MAX));
@@ -120,7 +120,7 @@ impl RequestedFiles {
         &mut self,
         id: NodeId,
         request: FetchRecord,
-        amounts: Option<(Amount, Amount)>,
+        total_and_local: Option<(Amount, Amount)>,
         now: Tick,
     ) {
         if self.files.contains_key(&id) {
@@ -131,10 +131,10 @@ impl RequestedFiles {
         let file = RequestedFile {
             request,
             phase,
-            amounts,
-            surveyed: None,
+            total_and_local,
+            scanned_prefix: None,
             is_requested_again: false,
-            resurveys: 0,
+            rescans: 0,
             timer: None,
         };
         self.files.insert(id, file);
@@ -160,13 +160,13 @@ impl RequestedFiles {
         let needs_new_job = job.is_some() && file.request.ttl_ms != request.ttl_ms;
         let phase = if needs_new_job { Phase::Waiting } else { file.phase.clone() };
         // Dequeue under the old priority, then requeue under the new priority.
-        self.set_phase(id, Phase::Surveying, now);
+        self.set_phase(id, Phase::Scanning, now);
         let file = self.files.get_mut(&id)?;
         file.request = request;
         file.is_requested_again = true;
         if needs_new_job {
-            // The old job's chunks may never arrive, so survey the file from the start.
-            file.surveyed = None;
+            // The old job's chunks may never arrive, so scan the file from the start.
+            file.scanned_prefix = None;
         }
         self.set_phase(id, phase, now);
         Some(job)
@@ -185,7 +185,7 @@ impl RequestedFiles {
             self.chunks_in_planner[usize::from(file.request.priority)] -= chunks;
         }
         file.timer = match &phase {
-            Phase::Backoff => Some(now.after(RESURVEY_DELAY)),
+            Phase::Backoff => Some(now.after(RESCAN_DELAY)),
             Phase::Waiting | Phase::Paused => {
                 file.request.ttl_ms.map(|ttl| now.after(Duration::from_millis(ttl)))
             }
@@ -198,8 +198,8 @@ impl RequestedFiles {
                 self.transferring.insert(*job, id);
                 self.chunks_in_planner[usize::from(file.request.priority)] += chunks;
             }
-            // The chunks that the last survey found missing are no longer being fetched.
-            Phase::Paused | Phase::Backoff => file.surveyed = None,
+            // The chunks that the last scan found missing are no longer being fetched.
+            Phase::Paused | Phase::Backoff => file.scanned_prefix = None,
             Phase::Finished(..) => {
                 self.finished.push_back(id);
                 self.stale_records.push(id);
@@ -226,13 +226,11 @@ impl RequestedFiles {
         let Some(file) = self.files.get_mut(&id) else { return false };
         let phase = match outcome {
             JobOutcome::Done => {
-                file.resurveys = 0;
+                file.rescans = 0;
                 Phase::Waiting
             }
-            JobOutcome::Rejected(ErrorKind::Conflict | ErrorKind::NotFound)
-                if file.resurveys < MAX_RESURVEYS =>
-            {
-                file.resurveys += 1;
+            JobOutcome::Rejected(ErrorKind::Conflict | ErrorKind::NotFound) if file.rescans < MAX_RESCANS => {
+                file.rescans += 1;
                 Phase::Backoff
             }
             JobOutcome::Expired | JobOutcome::TimedOut => Phase::failed(timeout_message(&file.request)),
@@ -261,22 +259,22 @@ impl RequestedFiles {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// Returns the next file to survey whose priority has room in the planner, and the part of it that was
-    /// surveyed before.
-    pub(super) fn next(&mut self, now: Tick) -> Option<(NodeId, Option<SurveyedPrefix>)> {
-        let (id, surveyed) = (0..=10).rev().find_map(|priority: u8| {
+    /// Returns the next file to scan whose priority has room in the planner, and the prefix that has already
+    /// been scanned.
+    pub(super) fn next(&mut self, now: Tick) -> Option<(NodeId, Option<ScannedPrefix>)> {
+        let (id, scanned_prefix) = (0..=10).rev().find_map(|priority: u8| {
             let id = self.waiting_with_priority(priority).next()?;
             let has_room = self.chunks_in_planner[usize::from(priority)] < MAX_CHUNKS_IN_PLANNER;
-            has_room.then(|| (id, self.files[&id].surveyed))
+            has_room.then(|| (id, self.files[&id].scanned_prefix))
         })?;
-        self.set_phase(id, Phase::Surveying, now);
+        self.set_phase(id, Phase::Scanning, now);
         self.files.get_mut(&id)?.is_requested_again = false;
-        Some((id, surveyed))
+        Some((id, scanned_prefix))
     }
 
-    /// Handles a survey that found nothing missing. If the file was requested again meanwhile, it is surveyed
-    /// again, because the survey may have missed the change that prompted the new request.
-    pub(super) fn finish_survey(&mut self, id: NodeId, now: Tick) {
+    /// Handles a scan that found nothing missing. If the file was requested again meanwhile, it is scanned
+    /// again, because the scan may have missed the change that prompted the new request.
+    pub(super) fn finish_scan(&mut self, id: NodeId, now: Tick) {
         let is_requested_again = self.files.get(&id).is_some_and(|file| file.is_requested_again);
         self.set_phase(id, if is_requested_again { Phase::Waiting } else { Phase::COMPLETED }, now);
     }
@@ -290,7 +288,7 @@ fn timeout_message(request: &FetchRecord) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fetch::residency::survey;
+    use crate::fetch::residency::scan;
     use larder_core::{ChunkId, Extent, ManifestRoot};
     use larder_store::memory::MemoryChunks;
 
@@ -338,35 +336,36 @@ mod tests {
     }
 
     #[test]
-    fn a_file_requested_during_a_survey_is_surveyed_again() {
+    fn a_file_requested_during_a_scan_is_scanned_again() {
         let mut requested = files(1, |_| 5);
         for is_requested_again in [true, false] {
             assert!(requested.next(Tick(0)).is_some());
             if is_requested_again {
                 assert_eq!(requested.replace_request(NodeId(1), request(5, 1), Tick(0)), Some(None));
             }
-            requested.finish_survey(NodeId(1), Tick(0));
+            requested.finish_scan(NodeId(1), Tick(0));
             assert_eq!(requested.is_waiting(NodeId(1)), is_requested_again);
         }
         assert_eq!(requested.unfinished_count(), 0);
     }
 
     #[test]
-    fn file_rejected_by_the_planner_is_surveyed_again() {
+    fn file_rejected_by_the_planner_is_scanned_again() {
         let missing = Extent { id: ChunkId::from_body(b"a"), len_bytes: 1 };
         let root = ManifestRoot { size_bytes: 1, allocated_bytes: 1, depth: 0, extents: vec![missing] };
-        let found = survey(&MemoryChunks::default(), &root, None).expect("the data is readable");
+        let found = scan(&MemoryChunks::default(), &root, None).expect("the data is readable");
         let mut requested = files(1, |_| 5);
         assert_eq!(requested.next(Tick(0)), Some((NodeId(1), None)));
-        requested.files.get_mut(&NodeId(1)).expect("the file is requested").surveyed = found.surveyed;
+        requested.files.get_mut(&NodeId(1)).expect("the file is requested").scanned_prefix =
+            found.scanned_prefix;
         requested.set_phase(NodeId(1), Phase::Backoff, Tick(0));
-        let now = Tick(0).after(RESURVEY_DELAY);
+        let now = Tick(0).after(RESCAN_DELAY);
         requested.fire_timers(now);
         assert_eq!(requested.next(now), Some((NodeId(1), None)));
     }
 
     #[test]
-    fn a_changed_file_is_surveyed_again_only_a_few_times() {
+    fn a_changed_file_is_scanned_again_only_a_few_times() {
         let mut requested = files(1, |_| 5);
         let mut now = Tick(0);
         let mut tries = 0;
@@ -374,11 +373,11 @@ mod tests {
             start_transfer(&mut requested, id, 1);
             requested.finish_job(JobId(1), JobOutcome::Rejected(ErrorKind::Conflict), None, now);
             assert_eq!(requested.next(now), None, "the retry is delayed");
-            now = now.after(RESURVEY_DELAY);
+            now = now.after(RESCAN_DELAY);
             requested.fire_timers(now);
             tries += 1;
         }
-        assert_eq!(tries, MAX_RESURVEYS + 1);
+        assert_eq!(tries, MAX_RESCANS + 1);
         assert!(matches!(requested.files[&NodeId(1)].phase, Phase::Finished(TransferState::Failed, _)));
     }
 }

@@ -11,7 +11,7 @@ use larder_store::ChunkStore;
 use std::collections::{HashMap, HashSet};
 
 /// Maximum number of a file's chunks to request at once (1 GiB at the average chunk size).
-pub(super) const MAX_CHUNKS_PER_SURVEY: usize = 4096;
+pub(super) const MAX_CHUNKS_PER_SCAN: usize = 4096;
 /// Maximum size of a manifest page in bytes. A page's actual size is unknown until it is read.
 pub(crate) const PAGE_BYTES: u32 = (PAGE_EXTENTS * EXTENT_BYTES) as u32;
 
@@ -57,22 +57,22 @@ pub struct FileResidency {
 }
 
 /// The result of scanning a file's manifest for missing chunks.
-pub(super) struct Survey {
+pub(super) struct ScanResult {
     /// The size of the whole file. Its `chunks` count is 0 while manifest pages are missing.
     pub(super) total: Amount,
     pub(super) local: Amount,
-    /// Up to [`MAX_CHUNKS_PER_SURVEY`] missing chunks with their lengths; empty if the whole file is local.
+    /// Up to [`MAX_CHUNKS_PER_SCAN`] missing chunks with their lengths; empty if the whole file is local.
     pub(super) missing: Vec<(ChunkId, u32)>,
     /// True if the missing chunks are manifest pages.
     pub(super) are_pages: bool,
-    /// Where the next survey resumes once `missing` has arrived. `None` while manifest pages are missing.
-    pub(super) surveyed: Option<SurveyedPrefix>,
+    /// Where the next scan resumes once `missing` has arrived. `None` while manifest pages are missing.
+    pub(super) scanned_prefix: Option<ScannedPrefix>,
 }
 
-/// The prefix of a file that has been surveyed and whose missing chunks have been requested. The next survey
+/// The prefix of a file that has been scanned and whose missing chunks have been requested. The next scan
 /// resumes after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct SurveyedPrefix {
+pub(super) struct ScannedPrefix {
     /// The digest of the content.
     content_digest: [u8; 16],
     /// Length of the prefix in bytes.
@@ -83,61 +83,68 @@ pub(super) struct SurveyedPrefix {
     local: Amount,
 }
 
-/// Finds the next missing chunks of a file. `surveyed` is a previously surveyed prefix whose chunks have
-/// arrived.
+/// Finds the next missing chunks of a file. If `scanned_prefix` is given, its chunks must have arrived, and
+/// the scan resumes after it.
 ///
 /// # Errors
 /// `Corrupt` for an invalid manifest; `Unavailable` if this thread's work was canceled; index errors.
-pub(super) fn survey(
+pub(super) fn scan(
     chunks: &dyn ChunkStore,
     root: &ManifestRoot,
-    surveyed: Option<SurveyedPrefix>,
-) -> Result<Survey> {
+    scanned_prefix: Option<ScannedPrefix>,
+) -> Result<ScanResult> {
     let content_digest = root.digest();
-    let surveyed = surveyed.filter(|surveyed| surveyed.content_digest == content_digest);
-    let mut scan = Scan { resume_from: surveyed.map(|surveyed| surveyed.bytes), ..Scan::new(chunks, &[]) };
-    let result = scan.scan_file(root)?;
-    if !scan.missing_pages.is_empty() {
-        let missing = scan.missing_pages.into_iter().map(|id| (id, PAGE_BYTES)).collect();
+    let scanned_prefix = scanned_prefix.filter(|prefix| prefix.content_digest == content_digest);
+    let mut scanner =
+        Scanner { resume_from: scanned_prefix.map(|prefix| prefix.bytes), ..Scanner::new(chunks, &[]) };
+    let result = scanner.scan_file(root)?;
+    if !scanner.missing_pages.is_empty() {
+        let missing = scanner.missing_pages.into_iter().map(|id| (id, PAGE_BYTES)).collect();
         let total = Amount { bytes: root.allocated_bytes, chunks: 0 };
-        return Ok(Survey { total, local: Amount::default(), missing, are_pages: true, surveyed: None });
+        return Ok(ScanResult {
+            total,
+            local: Amount::default(),
+            missing,
+            are_pages: true,
+            scanned_prefix: None,
+        });
     }
-    let missing = scan.missing;
-    let total = surveyed.map_or(result.total, |surveyed| surveyed.total);
-    let local = match surveyed {
-        // Nothing is missing, so the whole file is local, although the last survey may have expected less.
+    let missing = scanner.missing;
+    let total = scanned_prefix.map_or(result.total, |prefix| prefix.total);
+    let local = match scanned_prefix {
+        // Nothing is missing, so the whole file is local, although the last scan may have expected less.
         // Readers may have fetched other parts in the meantime.
         _ if missing.is_empty() => total,
-        Some(surveyed) => surveyed.local,
+        Some(prefix) => prefix.local,
         None => result.local,
     };
     let requested = missing.iter().map(|(_, len)| Amount { bytes: u64::from(*len), chunks: 1 });
-    let surveyed = SurveyedPrefix {
+    let scanned_prefix = ScannedPrefix {
         content_digest,
-        bytes: scan.end.unwrap_or(root.size_bytes),
+        bytes: scanner.end.unwrap_or(root.size_bytes),
         total,
         local: requested.fold(local, Amount::plus),
     };
-    Ok(Survey { total, local, missing, are_pages: false, surveyed: Some(surveyed) })
+    Ok(ScanResult { total, local, missing, are_pages: false, scanned_prefix: Some(scanned_prefix) })
 }
 
 /// Returns how much of a file is local, counting the `unstored` chunks as local. Extents listed in missing
 /// pages count as missing.
 ///
 /// # Errors
-/// Same as [`survey`].
+/// Same as [`scan`].
 pub(crate) fn file_residency(
     chunks: &dyn ChunkStore,
     root: &ManifestRoot,
     unstored: &[ChunkId],
 ) -> Result<FileResidency> {
-    Ok(Scan::new(chunks, unstored).scan_file(root)?.residency)
+    Ok(Scanner::new(chunks, unstored).scan_file(root)?.residency)
 }
 
 /// Returns the chunks of a file that are on this device, with their lengths.
 ///
 /// # Errors
-/// Same as [`survey`].
+/// Same as [`scan`].
 pub(super) fn resident_chunks(chunks: &dyn ChunkStore, root: &ManifestRoot) -> Result<Vec<(ChunkId, u64)>> {
     let mut resident = Vec::new();
     let read = |page: &ChunkId| local_page(chunks, page);
@@ -209,8 +216,8 @@ impl RangeResidency {
     }
 }
 
-/// A scan of a file's manifest for local and missing chunks.
-struct Scan<'a> {
+/// Scans a file's manifest for local and missing chunks.
+struct Scanner<'a> {
     chunks: &'a dyn ChunkStore,
     /// Chunks that have arrived but are not in the store yet.
     unstored: &'a [ChunkId],
@@ -218,15 +225,15 @@ struct Scan<'a> {
     resume_from: Option<u64>,
     /// Memoized results, by page and level.
     pages: HashMap<(Extent, u8), RangeResidency>,
-    /// The missing manifest pages, up to [`MAX_CHUNKS_PER_SURVEY`] of them.
+    /// The missing manifest pages, up to [`MAX_CHUNKS_PER_SCAN`] of them.
     missing_pages: Vec<ChunkId>,
-    /// The missing chunks with their lengths, up to [`MAX_CHUNKS_PER_SURVEY`] of them.
+    /// The missing chunks with their lengths, up to [`MAX_CHUNKS_PER_SCAN`] of them.
     missing: Vec<(ChunkId, u32)>,
     /// The position of the first missing chunk that did not fit into `missing`.
     end: Option<u64>,
 }
 
-impl<'a> Scan<'a> {
+impl<'a> Scanner<'a> {
     fn new(chunks: &'a dyn ChunkStore, unstored: &'a [ChunkId]) -> Self {
         Self {
             chunks,
@@ -275,7 +282,7 @@ impl<'a> Scan<'a> {
     }
 
     fn add_missing(&mut self, extent: &Extent, start: u64) {
-        if self.missing.len() < MAX_CHUNKS_PER_SURVEY {
+        if self.missing.len() < MAX_CHUNKS_PER_SCAN {
             // An extent longer than any chunk cannot be fetched, and the server will reject the request.
             self.missing.push((extent.id, u32::try_from(extent.len_bytes).unwrap_or(u32::MAX)));
         } else if self.end.is_none() {
@@ -294,7 +301,7 @@ impl<'a> Scan<'a> {
                 self.scan_extents(&manifest::decode_page(&body, page.len_bytes)?, level - 1, start)?
             }
             None => {
-                if self.missing_pages.len() < MAX_CHUNKS_PER_SURVEY {
+                if self.missing_pages.len() < MAX_CHUNKS_PER_SCAN {
                     self.missing_pages.push(page.id);
                 }
                 RangeResidency::default()
@@ -337,7 +344,7 @@ mod tests {
             let local = u64::from(chunks) * 3 / 10;
             let residency = file_residency(&store, &root, &[]).expect("the data is readable");
             assert_eq!(residency, FileResidency { bytes: local * 4, ranges });
-            let result = survey(&store, &root, None).expect("the data is readable");
+            let result = scan(&store, &root, None).expect("the data is readable");
             assert_eq!((result.local.chunks, result.total.chunks), (local, chunks.into()));
             assert_eq!(result.missing.len() as u64, u64::from(chunks) - local);
             let resident = resident_chunks(&store, &root).expect("the data is readable");
@@ -349,7 +356,7 @@ mod tests {
     fn missing_pages_are_fetched_before_their_chunks() {
         let store = MemoryChunks::default();
         let root = file(&store, 3000, |number| number < 100, false);
-        let result = survey(&store, &root, None).expect("the data is readable");
+        let result = scan(&store, &root, None).expect("the data is readable");
         assert!(result.are_pages && result.missing.len() == 3, "{:?}", result.missing.len());
         assert_eq!(result.total, Amount { bytes: 12_000, chunks: 0 });
         assert_eq!(
@@ -359,19 +366,19 @@ mod tests {
     }
 
     #[test]
-    fn long_file_is_surveyed_in_parts() {
+    fn long_file_is_scanned_in_parts() {
         let store = MemoryChunks::default();
         let root = file(&store, 10_000, |number| number == 5, true);
-        let mut surveyed = None;
-        for (local, missing) in [(1, MAX_CHUNKS_PER_SURVEY), (4097, MAX_CHUNKS_PER_SURVEY), (8193, 1807)] {
-            let result = survey(&store, &root, surveyed).expect("the data is readable");
+        let mut scanned_prefix = None;
+        for (local, missing) in [(1, MAX_CHUNKS_PER_SCAN), (4097, MAX_CHUNKS_PER_SCAN), (8193, 1807)] {
+            let result = scan(&store, &root, scanned_prefix).expect("the data is readable");
             assert_eq!((result.local.chunks, result.missing.len()), (local, missing));
             assert_eq!(result.total, Amount { bytes: 40_000, chunks: 10_000 });
-            surveyed = result.surveyed;
+            scanned_prefix = result.scanned_prefix;
         }
         let other = file(&store, 9000, |_| false, true);
-        let result = survey(&store, &other, surveyed).expect("the data is readable");
-        assert_eq!(result.local.chunks, 1, "different content is surveyed from the start");
+        let result = scan(&store, &other, scanned_prefix).expect("the data is readable");
+        assert_eq!(result.local.chunks, 1, "different content is scanned from the start");
     }
 
     #[test]
@@ -397,7 +404,7 @@ mod tests {
         let root = ManifestRoot { size_bytes, allocated_bytes: size_bytes, depth: 3, extents: vec![page] };
         let residency = file_residency(&store, &root, &[]).expect("the data is readable");
         assert_eq!(residency, FileResidency { bytes: size_bytes / 2, ranges: size_bytes / 2 });
-        let result = survey(&store, &root, None).expect("the data is readable");
+        let result = scan(&store, &root, None).expect("the data is readable");
         assert_eq!((result.local.chunks, result.missing.len()), (size_bytes / 2, PAGE_EXTENTS / 2));
     }
 }

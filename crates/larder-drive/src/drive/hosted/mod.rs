@@ -286,7 +286,7 @@ impl HostedContents {
     /// and gives up if no host device is reachable for a week.
     fn fetch_remainder(&self, files: &[NodeId]) {
         let Some(fetcher) = self.fetcher().filter(|_| !files.is_empty()) else { return };
-        if let Err(error) = fetcher.request_without_survey(files, lowest_priority(), REMAINDER_TIMEOUT) {
+        if let Err(error) = fetcher.request_without_scan(files, lowest_priority(), REMAINDER_TIMEOUT) {
             tracing::warn!(files = files.len(), %error, "failed to request the remaining chunks of modified files");
         }
     }
