@@ -236,15 +236,15 @@ impl RemoteServer {
     }
 
     /// Returns the error for a certificate that is not trusted.
-    fn untrusted_certificate(&self, untrusted_certificate: &UntrustedCertificate) -> Error {
+    fn untrusted_certificate(&self, certificate: &UntrustedCertificate) -> Error {
         let base_url = &self.base_url;
-        let hash = hex::encode(&untrusted_certificate.fingerprint);
+        let hash = hex::encode(&certificate.fingerprint);
         let hint = format!(
             "if `larder status` on the server's machine shows the same fingerprint, run `larder login \
              --fingerprint sha256:{hash} {base_url}`; otherwise a different server is responding"
         );
         let message = format!("{base_url}: certificate is not trusted");
-        Error::denied(message).with_source(untrusted_certificate.clone()).with_hint(hint)
+        Error::denied(message).with_source(certificate.clone()).with_hint(hint)
     }
 
     pub(crate) fn invalid_response(&self, message: &str) -> Error {

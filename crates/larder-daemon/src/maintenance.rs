@@ -199,7 +199,7 @@ async fn collect_when_disk_full(handler: Arc<RequestHandler>) {
 /// full.
 async fn retry_unsaved(handler: Arc<RequestHandler>) {
     // On a device, the pusher thread does this.
-    if handler.opened().sync().is_some() {
+    if handler.opened().remote_session().is_some() {
         return;
     }
     let mut pause = UNSAVED_RETRY_INTERVAL;

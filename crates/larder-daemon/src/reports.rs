@@ -30,7 +30,9 @@ const OS_RELEASE: &str = "/etc/os-release";
 
 /// Responds to the server's requests for reports. Returns immediately if the drive is not a mirror.
 pub async fn run(handler: Arc<RequestHandler>) {
-    let Some(mut requests) = handler.opened().sync().map(|sync| sync.http().report_requests()) else {
+    let Some(mut requests) =
+        handler.opened().remote_session().map(|session| session.http().report_requests())
+    else {
         return;
     };
     // The first request may have arrived while the drive was being mounted.
@@ -50,10 +52,10 @@ pub async fn run(handler: Arc<RequestHandler>) {
 
 /// Sends a report. If the response contains commands, executes them and reports again.
 fn report_and_execute(opened: &OpenDrive, stream_number: u64) -> Result<()> {
-    let Some((sync, fetcher)) = opened.sync().zip(opened.drive.fetcher()) else { return Ok(()) };
-    let device = MirroredProject { opened, sync, fetcher };
+    let Some((session, fetcher)) = opened.remote_session().zip(opened.drive.fetcher()) else { return Ok(()) };
+    let device = MirroredProject { opened, session, fetcher };
     for _ in 0..MAX_ROUNDS {
-        let DeviceCommands { commands } = sync.http().report(&device.report(stream_number)?)?;
+        let DeviceCommands { commands } = session.http().report(&device.report(stream_number)?)?;
         if commands.is_empty() {
             break;
         }
@@ -69,7 +71,7 @@ fn report_and_execute(opened: &OpenDrive, stream_number: u64) -> Result<()> {
 /// The parts of a drive that mirrors a server's project.
 struct MirroredProject<'a> {
     opened: &'a OpenDrive,
-    sync: &'a RemoteSession,
+    session: &'a RemoteSession,
     fetcher: &'a Fetcher,
 }
 
@@ -84,7 +86,7 @@ impl MirroredProject<'_> {
             system: os_name(&std::fs::read_to_string(OS_RELEASE).unwrap_or_default()).to_owned(),
             kept_bytes: self.opened.store.log_bytes()?,
             free_bytes: drive.chunks().available_bytes()?.unwrap_or_default(),
-            unsent: self.sync.pusher.status()?.entries,
+            unsent: self.session.pusher.status()?.entries,
             paused: fetches.paused != PauseFlags::default(),
             conflicts: conflicts.len() as u64,
             conflict_files: conflicts.iter().filter_map(reported_conflict).take(MAX_REPORTED_FILES).collect(),
@@ -105,7 +107,7 @@ impl MirroredProject<'_> {
         let control_transfers = |command| {
             self.fetcher.command(command, file.map_or(TransferScope::All, TransferScope::Only))?;
             // The resumed transfers may include pushes to the server.
-            self.sync.pusher.retry_now();
+            self.session.pusher.retry_now();
             Ok(())
         };
         match command.action {

@@ -203,7 +203,7 @@ fn create_mount(mount: &MountPlan, opened: &OpenDrive, mounts: &Mounts, ready: &
         Ok(()) => {
             ready.mount = Some(mount.dir.clone());
             ready.is_read_only = options.iter().any(|option| option == "ro");
-            ready.is_remote = opened.sync().is_some();
+            ready.is_remote = opened.remote_session().is_some();
         }
         Err(error) if mount.is_optional => {
             // The denial can come from fusermount3 or from the kernel.

@@ -53,7 +53,7 @@ impl DavCall {
     ) -> Result<Self, Failure> {
         let settings = &service.settings;
         let url = match service.history() {
-            // The caller has already parsed a history URL, and it does not name a file by its path.
+            // History URLs do not identify a file by path, and the caller has already parsed this one.
             Some(_) => ParsedUrl::ProjectList,
             None => path::parse(&head.uri, &settings.prefix, &settings.projects)?,
         };

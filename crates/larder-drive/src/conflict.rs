@@ -24,11 +24,12 @@ pub struct Conflict {
     /// The local node that was created next to the server's node.
     pub ours: NodeId,
     /// The subject of the conflict.
-    pub over: ConflictSubject,
+    #[serde(rename = "over")]
+    pub subject: ConflictSubject,
     /// When the conflict was found.
     pub at: Timestamp,
     /// The previous path of `ours` if it was moved to the recovery folder. In that case `theirs` is the
-    /// top-level folder, and the conflict's subject (`over`) is meaningless.
+    /// top-level folder, and `subject` is meaningless.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub old: Option<String>,
 }

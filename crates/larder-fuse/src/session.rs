@@ -42,7 +42,7 @@ pub struct FuseMount {
     /// The first mount point.
     mountpoint: PathBuf,
     device: DeviceNumber,
-    /// The source in the table of mounts.
+    /// The source shown in the mount table.
     source: PathBuf,
     /// The folder that the mount hides; `None` if it is unknown.
     underlying: Option<OwnedFd>,
@@ -279,7 +279,7 @@ impl FuseMount {
         self.device.minor
     }
 
-    /// Counts the entries of the folder that the mount at `path` hides, up to [`crate::MAX_HIDDEN_ENTRIES`];
+    /// Counts the entries in the folder that the mount at `path` hides, up to [`crate::MAX_HIDDEN_ENTRIES`];
     /// `None` if unknown.
     pub fn hidden_entries(&self, path: &Path) -> Option<usize> {
         match &self.underlying {

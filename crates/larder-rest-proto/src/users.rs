@@ -29,7 +29,8 @@ pub enum AccountState {
     /// An admin has disabled the account.
     Disabled,
     /// The account is being deleted. Its name becomes available again once all of its data has been removed.
-    Leaving,
+    #[serde(rename = "leaving")]
+    BeingRemoved,
 }
 
 /// A user of the server.

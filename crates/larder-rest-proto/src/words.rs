@@ -136,7 +136,7 @@ mod tests {
         check(role_or_null(), &[owner, editor, viewer, None]);
         check(server_role(), &[ServerRole::Admin, ServerRole::User]);
         check(server_role_or_null(), &[Some(ServerRole::Admin), Some(ServerRole::User), None]);
-        check(state(), &[AccountState::Active, AccountState::Disabled, AccountState::Leaving]);
+        check(state(), &[AccountState::Active, AccountState::Disabled, AccountState::BeingRemoved]);
         check(scopes(), &[Scopes::Read, Scopes::Write, Scopes::Admin]);
         check(kind(), &[TokenKind::Device, TokenKind::App]);
         let shares = [ShareKind::Read, ShareKind::Upload, ShareKind::Both];

@@ -5,7 +5,7 @@ use super::auth::password_events::PasswordUse;
 use super::auth::rejection::Rejection;
 use super::connection_access::ConnectionAccess;
 use super::connection_pool::ConnectionSlot;
-use crate::bandwidth::accounts::{AccountTree, LimitPair, LimitedAccount};
+use crate::bandwidth::accounts::{AccountTree, LimitPair, LimitTarget};
 use crate::system::clock::tick;
 use parking_lot::Mutex;
 use std::net::IpAddr;
@@ -63,9 +63,9 @@ impl ConnectionAccount {
         if !self.slot.assign_to(user) {
             return Err(Rejection::Busy);
         }
-        let user_limits = self.accounts.limits(LimitedAccount::User(user.to_owned()), self.accounts.root());
+        let user_limits = self.accounts.limits(LimitTarget::User(user.to_owned()), self.accounts.root());
         state.limits = match device {
-            Some(id) => self.accounts.limits(LimitedAccount::Device(id.to_owned()), &user_limits),
+            Some(id) => self.accounts.limits(LimitTarget::Device(id.to_owned()), &user_limits),
             None => user_limits.clone(),
         };
         state.user_limits = Some(user_limits);

@@ -79,7 +79,7 @@ impl Members {
         self.records.list(None, project_range(found.number), after, limit)
     }
 
-    /// Prepares adding a member, or changing the role of an existing member.
+    /// Prepares a commit that adds a member, or changes the role of an existing member.
     ///
     /// # Errors
     /// Errors from [`authorize`]; `NotFound` for an unknown project or user; `Denied` if the user has to be
@@ -117,7 +117,7 @@ impl Members {
         Ok(member)
     }
 
-    /// Prepares adding a member.
+    /// Prepares a commit that adds a member.
     ///
     /// # Errors
     /// `Exists` if the user is already a member; errors from [`Members::set`].

@@ -94,8 +94,8 @@ impl Projects {
                 Error::new(ErrorKind::QuotaExceeded, format!("{} has no quota for projects", caller.user));
             return Err(error.with_hint("ask an admin for a quota"));
         }
-        let count = self.records.guard(PROJECTS_GUARD)?;
-        if count.record.count >= MAX_PROJECTS {
+        let count_guard = self.records.guard(PROJECTS_GUARD)?;
+        if count_guard.record.count >= MAX_PROJECTS {
             return Err(Error::denied(format!("this server has {MAX_PROJECTS} projects: remove one first")));
         }
         let last_number = self.records.guard(LAST_NUMBER_GUARD)?;
@@ -110,7 +110,7 @@ impl Projects {
         project.update_counts(None, Some(member.role));
         let mut changes = RecordChanges::default();
         changes.put(&account.record, Precondition::Version(account.version));
-        changes.set_count(&count, count.record.count + 1);
+        changes.set_count(&count_guard, count_guard.record.count + 1);
         changes.set_count(&last_number, u64::from(number.0));
         changes.put(&project, Precondition::Absent);
         changes.put(&member, Precondition::Absent);

@@ -125,7 +125,7 @@ impl Services {
 
     fn remove_project(&self, number: ProjectNumber) -> Result<()> {
         let project = self.records.project(number)?;
-        let count = self.records.guard(PROJECTS_GUARD)?;
+        let count_guard = self.records.guard(PROJECTS_GUARD)?;
         let mut changes = RecordChanges::default();
         changes.audit(AuditEvent {
             actor: SERVER.to_owned(),
@@ -135,7 +135,7 @@ impl Services {
             ..AuditEvent::default()
         });
         changes.remove(&project);
-        changes.set_count(&count, count.record.count.saturating_sub(1));
+        changes.set_count(&count_guard, count_guard.record.count.saturating_sub(1));
         self.records.commit(changes)
     }
 }

@@ -35,7 +35,7 @@ impl Services {
         retry(|| {
             let Versioned { version, record: account } =
                 self.records.account(name)?.ok_or_else(|| unknown_user(name))?;
-            if account.state == AccountState::Leaving {
+            if account.state == AccountState::BeingRemoved {
                 return Ok(());
             }
             let mut changes = RecordChanges::default();
@@ -43,8 +43,8 @@ impl Services {
                 self.accounts.decrement_admins(&mut changes, name)?;
             }
             self.revoke_ownerships(&mut changes, name)?;
-            let leaving = Account { state: AccountState::Leaving, ..account };
-            changes.put(&leaving, Precondition::Version(version));
+            let being_removed = Account { state: AccountState::BeingRemoved, ..account };
+            changes.put(&being_removed, Precondition::Version(version));
             changes.audit(home_event(caller, "user-removed", name));
             self.records.commit(changes)
         })?;
@@ -168,7 +168,7 @@ impl Services {
     pub(crate) fn finish_user_removals(&self) -> Result<()> {
         let mut outcome = Ok(());
         self.records.for_each(|Versioned { record: account, .. }: Versioned<Account>| {
-            if account.state == AccountState::Leaving
+            if account.state == AccountState::BeingRemoved
                 && let Err(error) = self.purge_account(&account.name)
             {
                 outcome = Err(error);

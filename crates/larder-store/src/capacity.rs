@@ -329,7 +329,7 @@ mod tests {
         for remaining_bytes in [None, Some(1600)] {
             let capacity = Capacity::new(800);
             let fetch = |log_bytes| {
-                capacity.wait_for_capacity(|| Ok(log_bytes)).expect("the length is known");
+                capacity.wait_for_capacity(|| Ok(log_bytes)).expect("the wait succeeds");
                 capacity.next_request(Duration::ZERO)
             };
             capacity.finish_eviction(remaining_bytes);
@@ -343,7 +343,7 @@ mod tests {
     #[test]
     fn writer_waits_for_an_eviction_started_after_its_request() {
         let capacity = Capacity::new(800);
-        capacity.wait_for_capacity(|| Ok(801)).expect("the length is known");
+        capacity.wait_for_capacity(|| Ok(801)).expect("the wait succeeds");
         assert_eq!(capacity.next_request(Duration::ZERO), Some(EvictionReason::OverLimit));
         let eviction = capacity.request_space(10);
         assert_eq!(capacity.request_space(5), eviction, "writers share an eviction");

@@ -143,8 +143,8 @@ impl PartFile {
         self.sync_parent()
     }
 
-    /// Moves `entry` out of a partial folder, to the name `name` beside it. Fails with `AlreadyExists` if
-    /// that is taken. The caller must have flushed `entry` and everything in it.
+    /// Moves `entry` from this partial folder into the parent folder, and renames it to `name`. Fails with
+    /// `AlreadyExists` if `name` is taken. The caller must have flushed `entry` and everything in it.
     pub fn publish_entry(&self, entry: &OsStr, name: &OsStr) -> io::Result<()> {
         rename_new(&self.file, entry, &self.parent, name)?;
         self.sync_parent()

@@ -225,12 +225,12 @@ impl Operation {
     }
 
     /// Returns true if the program must still have its privileges after this operation by `actor`.
-    fn keeps_privileges(self, actor: &Actor, keeps_privileges: bool) -> bool {
+    fn keeps_privileges(self, actor: &Actor, actor_keeps: bool) -> bool {
         match self {
             Operation::Move => true,
             // In a mount, chown(2) removes the privileges, whoever the caller is.
-            Operation::Chown => keeps_privileges && actor.frontend != Frontend::Mount,
-            _ => keeps_privileges,
+            Operation::Chown => actor_keeps && actor.frontend != Frontend::Mount,
+            _ => actor_keeps,
         }
     }
 }

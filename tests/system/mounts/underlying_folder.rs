@@ -81,7 +81,7 @@ impl Mounter {
         server
     }
 
-    /// Returns how many entries of the folder below the mount are hidden, as the server counts them.
+    /// Returns how many entries in the folder below the mount are hidden, as the server counts them.
     fn hidden(&self) -> u64 {
         let mut command = self.command(&self.program);
         command.args(self.env.command(&["status", "--json"]).get_args());

@@ -301,7 +301,7 @@ fn run_until_killed(server: Server, ops_done: &[u64], op_count: u64) -> Vec<u64>
             .collect();
         drop(ack_sender);
         for _ in 0..op_count {
-            acks.recv().expect("the server is running");
+            acks.recv().expect("an acknowledgment arrives");
         }
         server.kill();
         workers.into_iter().map(|workers| workers.join().expect("every operation succeeds")).collect()

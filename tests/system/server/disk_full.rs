@@ -156,12 +156,12 @@ fn failed_writes_free_their_space_and_df_is_accurate() {
     // The next write can use the space taken by the failed one.
     let next = random.bytes((initial / 2) as usize);
     write_in_mount(&mount.join("next"), &next).expect("the write waits for the space");
-    assert!(std::fs::read(mount.join("next")).expect("the file is stored") == next);
+    assert!(std::fs::read(mount.join("next")).expect("the file is read") == next);
 
     // Nearly all of the free space that df reports must be usable.
     let fits = &too_large[..(available_bytes(&mount) / 10 * 9) as usize];
     server.client().ok("PUT", "/dav/home/fits", &[], fits);
-    assert!(std::fs::read(mount.join("fits")).expect("the file is stored") == fits);
+    assert!(std::fs::read(mount.join("fits")).expect("the file is read") == fits);
     ok("umount", &["-l", text(&mount)], 20);
     server.stop();
     env.assert_no_panic();

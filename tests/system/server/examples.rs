@@ -36,7 +36,7 @@ fn store_and_read_deduplicates_the_second_file() {
     let output = run(&mut Command::new(example_path("store_and_read")), TIMEOUT_SECS).ok();
     let new_bytes = |line: &str| -> u64 {
         let text = line.split_once(": ").expect("the line has a colon").1;
-        text.split(' ').next().expect("the value is a number").parse().expect("the text is a number")
+        text.split(' ').next().expect("the field is present").parse().expect("the text is a number")
     };
     let lines: Vec<u64> = output.stdout.lines().map(new_bytes).collect();
     assert!(lines.len() == 2 && lines[1] * 4 < lines[0], "{output}");
@@ -47,8 +47,8 @@ fn chunk_a_file_shows_that_few_chunks_change() {
     let output = run(&mut Command::new(example_path("chunk_a_file")), TIMEOUT_SECS).ok();
     let last = output.stdout.lines().last().expect("there is a last line");
     let mut numbers = last.split(' ').filter_map(|word| word.parse::<usize>().ok());
-    let changed = numbers.next().expect("the value is a number");
-    let total = numbers.next().expect("the value is a number");
+    let changed = numbers.next().expect("the field is present");
+    let total = numbers.next().expect("the field is present");
     assert!((1..=3).contains(&changed) && total > 8, "{output}");
 }
 

@@ -130,12 +130,12 @@ impl CaselessFs {
         &self,
         folder: INodeNo,
         name: &OsStr,
-        create_with: impl FnOnce(&File, &OsStr) -> rustix::io::Result<()>,
+        create: impl FnOnce(&File, &OsStr) -> rustix::io::Result<()>,
     ) -> Result<FileAttr> {
         fat_names::check(name)?;
         let mut items = self.items.lock();
         let name = items.created_name(folder, name)?;
-        create_with(items.get(folder), &name)?;
+        create(items.get(folder), &name)?;
         items.lookup(folder, &name)
     }
 

@@ -19,7 +19,10 @@ pub struct TransferDeps<'a> {
 }
 
 /// Blocks the calling thread for `wait`.
-#[expect(clippy::disallowed_methods, reason = "a server sends no event when another attempt may succeed")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "there is no event to wait for: the server does not announce that it is available again"
+)]
 pub(crate) fn pause(wait: Duration) {
     std::thread::sleep(wait);
 }

@@ -96,7 +96,7 @@ mod tests {
             std::fs::set_permissions(data, Permissions::from_mode(0o755)).expect("the mode is changed")
         };
         make_world_readable(dir.path());
-        std::fs::create_dir(dir.path().join(IGNORED_ENTRIES[0])).expect("the file is created");
+        std::fs::create_dir(dir.path().join(IGNORED_ENTRIES[0])).expect("the folder is created");
         ensure_private(dir.path()).expect("a directory with only lost+found is accepted");
         assert_eq!(mode(dir.path()), 0o700);
         make_world_readable(dir.path());

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 
-/// The default port, chosen after RFC 4918 (WebDAV).
+/// The default port. The number comes from RFC 4918, which specifies WebDAV.
 pub const DEFAULT_PORT: u16 = 4918;
 
 /// Options that every command accepts.

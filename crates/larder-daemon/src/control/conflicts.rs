@@ -33,7 +33,7 @@ pub struct ConflictResponse {
 
 impl ConflictResponse {
     fn from_paths(paths: &ConflictPaths, kept: Option<Keep>) -> Self {
-        let (path, over) = match (&paths.conflict.old, paths.conflict.over) {
+        let (path, subject) = match (&paths.conflict.old, paths.conflict.subject) {
             // The folder was deleted on the server, so the file is now in a top-level recovery folder.
             (Some(old), _) => (old.clone(), "folder"),
             (None, ConflictSubject::Content) => (paths.theirs.to_string(), "content"),
@@ -43,7 +43,7 @@ impl ConflictResponse {
             mount: None,
             path,
             copy: paths.ours.to_string(),
-            over: over.to_owned(),
+            over: subject.to_owned(),
             at: time::rfc3339(paths.conflict.at),
             kept,
         }
@@ -73,5 +73,7 @@ pub fn resolve(opened: &OpenDrive, path: &DrivePath, keep: Keep) -> Result<Confl
 }
 
 fn require_session(opened: &OpenDrive) -> Result<&RemoteSession> {
-    opened.sync().ok_or_else(|| Error::invalid("conflicts only occur in a mount of a server's project"))
+    opened
+        .remote_session()
+        .ok_or_else(|| Error::invalid("conflicts only occur in a mount of a server's project"))
 }

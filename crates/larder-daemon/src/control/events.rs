@@ -207,7 +207,7 @@ impl ReportedState {
     /// Returns events for the changes since the last call.
     fn poll(&mut self, opened: &OpenDrive, root: &DrivePath) -> Vec<DriveEvent> {
         let mut events = Vec::new();
-        let Some(sync) = opened.sync() else { return events };
+        let Some(session) = opened.remote_session() else { return events };
         if let Ok(files) = fetches::list_under(&opened.drive, root) {
             let files = files.into_iter().map(|file| (file.node, file)).collect();
             let updates = take_unreported(&mut self.fetches, files);
@@ -217,14 +217,14 @@ impl ReportedState {
                     .map(|file| DriveEvent::Fetch(Box::new(fetches::progress(&opened.drive, file)))),
             );
         }
-        if let Ok(PushStatus { entries, sent_bytes, stall_reason, .. }) = sync.pusher.status() {
+        if let Ok(PushStatus { entries, sent_bytes, stall_reason, .. }) = session.pusher.status() {
             let push = Some(PushEvent { changes: entries, sent_bytes, error: stall_reason });
             if push != self.push {
                 events.extend(push.clone().map(DriveEvent::Push));
                 self.push = push;
             }
         }
-        let network_mode = sync.network_mode();
+        let network_mode = session.network_mode();
         if self.network_mode.replace(network_mode) != Some(network_mode) {
             events.push(DriveEvent::Link { link: network_mode });
         }

@@ -117,7 +117,7 @@ impl RequestHandler {
             ControlRequest::Transfer { command, scope } => {
                 let result = fetches::order(drive, command, scope);
                 // The resumed transfers may include pushes to the server.
-                opened.sync().into_iter().for_each(|sync| sync.pusher.retry_now());
+                opened.remote_session().into_iter().for_each(|session| session.pusher.retry_now());
                 encode(result)
             }
             ControlRequest::Conflicts { path, keep: None } => {
@@ -161,7 +161,7 @@ impl RequestHandler {
                 let report = self.opened.scrub(rate, progress)?;
                 // If the result cannot be recorded, return it anyway: it matters most when the disk is too
                 // full or too damaged for a commit.
-                if self.opened.sync().is_none()
+                if self.opened.remote_session().is_none()
                     && let Err(error) = health::record_scrub(self.drive(), &report)
                 {
                     tracing::warn!(%error, "failed to record the scrub result");
@@ -236,7 +236,9 @@ impl RequestHandler {
     /// Pushes unsent changes to the server before this process exits, and returns the files that are still
     /// unsent. Gives up after `FINAL_PUSH_TIMEOUT`, or earlier if the server is unreachable.
     pub fn push_before_exit(&self) -> Result<UnsentFiles> {
-        self.opened.sync().map_or(Ok(UnsentFiles::default()), |sync| sync.pusher.finish(FINAL_PUSH_TIMEOUT))
+        self.opened
+            .remote_session()
+            .map_or(Ok(UnsentFiles::default()), |session| session.pusher.finish(FINAL_PUSH_TIMEOUT))
     }
 
     /// Returns true if this process is exiting because its last mount is gone. After that, no mounts can be

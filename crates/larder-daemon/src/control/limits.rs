@@ -5,7 +5,7 @@ use super::handlers::RequestHandler;
 use crate::remote::session::RemoteSession;
 use larder_core::{Error, Result};
 use larder_policy::{NetworkMode, Timetable};
-use larder_server::bandwidth::accounts::LimitedAccount;
+use larder_server::bandwidth::accounts::LimitTarget;
 use larder_server::bandwidth::limit_table::{self, LimitTable, LimitTexts, LimitUpdate, RateLimits};
 use larder_server::bandwidth::limiter::Limiter;
 use larder_server::system::clock;
@@ -64,7 +64,7 @@ impl LimitsResponse {
     }
 
     /// Returns the limits for `account`, or all limits if `account` is `None`.
-    fn from_table(table: &LimitTable, account: Option<&LimitedAccount>) -> Self {
+    fn from_table(table: &LimitTable, account: Option<&LimitTarget>) -> Self {
         if let Some(account) = account {
             return table
                 .per_account
@@ -74,13 +74,13 @@ impl LimitsResponse {
         let mut response = Self::from_limits(&table.global);
         for (account, limits) in &table.per_account {
             match account {
-                LimitedAccount::User(name) => {
+                LimitTarget::User(name) => {
                     drop(response.users.insert(name.clone(), Self::from_limits(limits)))
                 }
-                LimitedAccount::Device(id) => {
+                LimitTarget::Device(id) => {
                     drop(response.devices.insert(id.clone(), Self::from_limits(limits)))
                 }
-                LimitedAccount::File(_) | LimitedAccount::Fetch(_) => {}
+                LimitTarget::File(_) | LimitTarget::Fetch(_) => {}
             }
         }
         response
@@ -91,7 +91,7 @@ impl RequestHandler {
     /// Returns the running limiter, if this process is a listening server or a mirror.
     pub fn limiter(&self) -> Option<&Arc<Limiter>> {
         let server_limiter = self.daemon().and_then(|daemon| daemon.limiter.as_ref());
-        server_limiter.or_else(|| self.opened().sync().map(|sync| &sync.limiter))
+        server_limiter.or_else(|| self.opened().remote_session().map(|session| &session.limiter))
     }
 
     /// Returns the running limiter, or else a temporary one that only saves changes.
@@ -103,11 +103,11 @@ impl RequestHandler {
     }
 
     /// Returns the limits for `account`, or all limits if `account` is `None`.
-    pub fn limits(&self, account: Option<&LimitedAccount>) -> Result<LimitsResponse> {
+    pub fn limits(&self, account: Option<&LimitTarget>) -> Result<LimitsResponse> {
         let table = self.limiter_or_temporary()?.table();
-        let sync = self.opened().sync();
-        let link = sync.map(RemoteSession::network_mode);
-        let server_error = sync.and_then(RemoteSession::connection_error);
+        let session = self.opened().remote_session();
+        let link = session.map(RemoteSession::network_mode);
+        let server_error = session.and_then(RemoteSession::connection_error);
         Ok(LimitsResponse { link, server_error, ..LimitsResponse::from_table(&table, account) })
     }
 
@@ -118,7 +118,7 @@ impl RequestHandler {
     /// exist. Also catalog errors.
     pub fn update_limits(
         &self,
-        account: Option<LimitedAccount>,
+        account: Option<LimitTarget>,
         limits: &LimitTexts,
         network_mode: Option<NetworkMode>,
     ) -> Result<LimitsResponse> {
@@ -127,18 +127,18 @@ impl RequestHandler {
         }
         self.remove_orphaned_limits()?;
         let limits = RateLimits::parse(limits)?;
-        if self.opened().sync().is_none() {
+        if self.opened().remote_session().is_none() {
             limits.check_for_server()?;
         }
         let changes_upload_limit = limits.up.is_some();
         let change = LimitUpdate { account: account.clone(), limits, network_mode };
         self.limiter_or_temporary()?.change(self.drive(), change, self.audit_ops(account.as_ref())?)?;
-        if let Some(sync) = self.opened().sync() {
+        if let Some(session) = self.opened().remote_session() {
             if let Some(network_mode) = network_mode {
-                sync.set_network_mode(self.drive(), network_mode);
+                session.set_network_mode(self.drive(), network_mode);
             } else if changes_upload_limit {
                 // The new limit may have lifted a pause.
-                sync.pusher.retry_now();
+                session.pusher.retry_now();
             }
         }
         self.limits(account.as_ref())
@@ -146,21 +146,21 @@ impl RequestHandler {
 
     /// Returns the operations that record a change to the limits of `account` in the audit log. Returns none
     /// on a device, which has no audit log.
-    fn audit_ops(&self, account: Option<&LimitedAccount>) -> Result<Vec<Op>> {
-        if self.opened().sync().is_some() {
+    fn audit_ops(&self, account: Option<&LimitTarget>) -> Result<Vec<Op>> {
+        if self.opened().remote_session().is_some() {
             return Ok(Vec::new());
         }
         let object = match account {
-            Some(LimitedAccount::User(object) | LimitedAccount::Device(object)) => object.as_str(),
-            Some(LimitedAccount::File(_) | LimitedAccount::Fetch(_)) | None => SERVER,
+            Some(LimitTarget::User(object) | LimitTarget::Device(object)) => object.as_str(),
+            Some(LimitTarget::File(_) | LimitTarget::Fetch(_)) | None => SERVER,
         };
         Ok(self.opened().services()?.audit().event_ops(&Caller::operator(""), "limits-changed", object))
     }
 
     /// Rejects unknown users and devices. Otherwise the limit would apply to a user or device that is later
     /// created with the same name.
-    fn check_account_exists(&self, account: &LimitedAccount) -> Result<()> {
-        if self.opened().sync().is_some() {
+    fn check_account_exists(&self, account: &LimitTarget) -> Result<()> {
+        if self.opened().remote_session().is_some() {
             let message =
                 "user and device limits are set on the server: run `larder limit` there, without a mount";
             return Err(Error::invalid(message));
@@ -170,16 +170,16 @@ impl RequestHandler {
             return Ok(());
         }
         match account {
-            LimitedAccount::User(name) => Err(not_found_error("user", name)),
-            LimitedAccount::Device(id) => Err(not_found_error("device", id)),
-            LimitedAccount::File(_) | LimitedAccount::Fetch(_) => Ok(()),
+            LimitTarget::User(name) => Err(not_found_error("user", name)),
+            LimitTarget::Device(id) => Err(not_found_error("device", id)),
+            LimitTarget::File(_) | LimitTarget::Fetch(_) => Ok(()),
         }
     }
 
     /// Removes the limits of users and devices that no longer exist. Such limits can be left behind when a
     /// device is removed through the server's API, either by the device itself or by its user.
     pub fn remove_orphaned_limits(&self) -> Result<()> {
-        if self.opened().sync().is_some() {
+        if self.opened().remote_session().is_some() {
             // A device has no per-user or per-device limits, only per-file ones.
             return Ok(());
         }

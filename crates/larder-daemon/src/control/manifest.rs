@@ -81,7 +81,7 @@ impl RequestHandler {
         let drive = self.drive();
         let opened = self.opened();
         let mount = self.mounts().and_then(|mounts| mounts.list().into_iter().next());
-        let synced_at = opened.sync().and_then(|sync| sync.synced_at());
+        let synced_at = opened.remote_session().and_then(|session| session.synced_at());
         let builder = LocalFileBuilder { opened, mount, synced_at, compute_hashes };
         let mut response = ManifestResponse::default();
         let node = drive.resolve(root)?;

@@ -13,7 +13,7 @@ use larder_policy::NetworkMode;
 use larder_policy::TransferScope;
 use larder_policy::selective_sync::RulesChange;
 use larder_rest_api::RestCall;
-use larder_server::bandwidth::accounts::LimitedAccount;
+use larder_server::bandwidth::accounts::LimitTarget;
 use larder_server::bandwidth::limit_table::LimitTexts;
 use larder_sync::UnsentFiles;
 use larder_sync::conflict::Keep;
@@ -113,7 +113,7 @@ pub enum ControlRequest {
     /// Show or change bandwidth limits.
     Limit {
         /// The user or device that the limits apply to; `None` means the whole server or mount.
-        who: Option<LimitedAccount>,
+        who: Option<LimitTarget>,
         /// Limits to set.
         limits: LimitTexts,
         /// New network mode of a device.

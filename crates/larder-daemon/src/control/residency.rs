@@ -56,18 +56,18 @@ pub struct FreeResponse {
 /// # Errors
 /// `Invalid` if the drive is not a mirror, `NotFound` if the path does not exist, and store errors.
 pub fn why(opened: &OpenDrive, path: &DrivePath) -> Result<WhyResponse> {
-    let remote = opened.drive.placements().zip(opened.sync());
-    let (placements, sync) = remote.ok_or_else(|| not_remote_error(&path.to_string()))?;
+    let remote = opened.drive.placements().zip(opened.remote_session());
+    let (placements, session) = remote.ok_or_else(|| not_remote_error(&path.to_string()))?;
     let device_rules = placements.current();
     let PathResidency { decision, files, total_bytes, local_bytes } =
-        PathResidency::read(&opened.drive, sync.unfiltered_catalog(), &device_rules, path)?;
+        PathResidency::read(&opened.drive, session.unfiltered_catalog(), &device_rules, path)?;
     let is_pinned = decision.placement == Placement::Pinned;
     Ok(WhyResponse {
         path: path.to_string(),
         placement: placement_label(decision).to_owned(),
         rule: decision.rule.map(|rule| device_rules.rules.rules()[rule].to_string()),
         rule_number: decision.rule.map(|rule| rule + 1),
-        device: sync.device.clone(),
+        device: session.device.clone(),
         by: device_rules.record.by.clone(),
         on: device_rules.record.on.clone(),
         files,

@@ -59,8 +59,8 @@ impl<'a> RulesEditor<'a> {
     /// `NotFound` if the device does not exist. `Invalid` if no device is given and the drive is not a
     /// mirror.
     pub fn open(opened: &'a OpenDrive, device: Option<&'a str>) -> Result<Self> {
-        let location = match (opened.sync(), device) {
-            (Some(sync), device) => RulesLocation::Remote(sync, device),
+        let location = match (opened.remote_session(), device) {
+            (Some(session), device) => RulesLocation::Remote(session, device),
             (None, Some(device)) => {
                 RulesLocation::Local(Box::new(find_device(&*opened.services()?, device)?))
             }
@@ -76,7 +76,7 @@ impl<'a> RulesEditor<'a> {
     fn read(&self) -> Result<RulesRecord> {
         match &self.location {
             RulesLocation::Local(device) => rules::read(self.drive, &device.id),
-            RulesLocation::Remote(sync, id) => sync.origin().rules(*id),
+            RulesLocation::Remote(session, id) => session.origin().rules(*id),
         }
     }
 
@@ -86,8 +86,8 @@ impl<'a> RulesEditor<'a> {
                 let update = WireRulesUpdate { text, version: expected_version };
                 rules::set(self.drive, device, update, &RuleAuthor { user: OPERATOR, device: "" })
             }
-            RulesLocation::Remote(sync, None) => sync.set_rules(self.drive, expected_version, &text),
-            RulesLocation::Remote(sync, id) => sync.origin().set_rules(*id, expected_version, &text),
+            RulesLocation::Remote(session, None) => session.set_rules(self.drive, expected_version, &text),
+            RulesLocation::Remote(session, id) => session.origin().set_rules(*id, expected_version, &text),
         }
     }
 

@@ -261,14 +261,14 @@ impl RequestHandler {
             with_deleted: self.drive().quota().counts_deleted(),
             available_bytes: usage.available_bytes,
             nodes: usage.nodes,
-            server: self.opened().sync().map(|sync| ServerResponse {
-                url: sync.server().to_owned(),
-                synced: sync.synced_at().map(rfc3339),
+            server: self.opened().remote_session().map(|session| ServerResponse {
+                url: session.server().to_owned(),
+                synced: session.synced_at().map(rfc3339),
             }),
             unsent: self.unsent()?,
-            write_error: self.opened().sync().and_then(RemoteSession::id_grant_error),
-            published: self.opened().sync().and_then(RemoteSession::published),
-            peers: self.opened().sync().and_then(RemoteSession::peers),
+            write_error: self.opened().remote_session().and_then(RemoteSession::id_grant_error),
+            published: self.opened().remote_session().and_then(RemoteSession::published),
+            peers: self.opened().remote_session().and_then(RemoteSession::peers),
             not_stored: self.not_stored(),
             missing_segments: self.opened().store.missing_segments(),
             backup: BackupResponse::read(self.opened()),
@@ -288,8 +288,8 @@ impl RequestHandler {
     }
 
     fn unsent(&self) -> Result<Option<UnsentChanges>> {
-        let Some(sync) = self.opened().sync() else { return Ok(None) };
-        let status = sync.pusher.status()?;
+        let Some(session) = self.opened().remote_session() else { return Ok(None) };
+        let status = session.pusher.status()?;
         Ok(Some(UnsentChanges {
             changes: status.entries,
             error: status.stall_reason,
@@ -309,23 +309,23 @@ impl RequestHandler {
     /// `Invalid` if the drive is not a mirror, `NoSpace` if files could not be stored on this device, and
     /// `Unavailable` if changes remain when the time is up.
     pub fn push(&self, wait: Duration) -> Result<PushResponse> {
-        let sync = self
+        let session = self
             .opened()
-            .sync()
+            .remote_session()
             .ok_or_else(|| Error::invalid("this is not a mount of a server's project"))?;
         if wait.is_zero() {
             // Send changes now, even changes that would normally be delayed. This is what distinguishes
             // `larder push` from `larder status`, which only reports them.
             let started = tick();
-            while sync.pusher.flush(FLUSH_TIMEOUT)? && self.daemon().is_none() {
+            while session.pusher.flush(FLUSH_TIMEOUT)? && self.daemon().is_none() {
                 if tick().since(started) >= STANDALONE_PUSH_TIMEOUT {
-                    let message = format!("{} not sent yet", changes_are(sync.pusher.status()?.entries));
+                    let message = format!("{} not sent yet", changes_are(session.pusher.status()?.entries));
                     let hint = "mount the project again, or run `larder push --wait`";
                     return Err(Error::unavailable(message).with_hint(hint));
                 }
             }
-        } else if !sync.pusher.wait(wait)? {
-            let status = sync.pusher.status()?;
+        } else if !session.pusher.wait(wait)? {
+            let status = session.pusher.status()?;
             if let Some(files) = self.not_stored() {
                 let message = format!("not stored on this device, and not sent: {}", files.join("; "));
                 return Err(Error::new(ErrorKind::NoSpace, message));

@@ -222,7 +222,7 @@ pub fn parse_scrub_rate(text: Option<&str>) -> Result<Option<Rate>> {
 /// # Errors
 /// `NotFound` if nothing was deleted at `path`, `Invalid` on a device, and store errors.
 pub fn purge(opened: &OpenDrive, path: Option<&DrivePath>) -> Result<usize> {
-    if opened.sync().is_some() {
+    if opened.remote_session().is_some() {
         let message = "this is a mount of a server's project";
         return Err(Error::invalid(message).with_hint("run this on the server"));
     }

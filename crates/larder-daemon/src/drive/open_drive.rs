@@ -350,7 +350,7 @@ impl OpenDrive {
     }
 
     /// Returns the session that keeps a mirror in sync, or `None` if the drive is not a mirror.
-    pub fn sync(&self) -> Option<&RemoteSession> {
+    pub fn remote_session(&self) -> Option<&RemoteSession> {
         self.sync.as_ref()
     }
 

@@ -87,8 +87,8 @@ impl Metrics {
         if let Some(primary_lease) = self.opened.primary_lease() {
             register_primary(&mut registry, primary_lease);
         }
-        if let Some(sync) = self.opened.sync() {
-            self.register_sync(&mut registry, sync);
+        if let Some(session) = self.opened.remote_session() {
+            self.register_sync(&mut registry, session);
         }
         let mut text = String::with_capacity(16 << 10);
         encode(&mut text, &registry).expect("writing to a String succeeds");
@@ -111,9 +111,9 @@ impl Metrics {
         counter(registry, "store_sync_waiters", help, syncs.waiters);
     }
 
-    fn register_sync(&self, registry: &mut Registry, sync: &RemoteSession) {
+    fn register_sync(&self, registry: &mut Registry, session: &RemoteSession) {
         // Reading the outbox only fails on a disk error.
-        if let Ok(status) = sync.pusher.status() {
+        if let Ok(status) = session.pusher.status() {
             gauge(registry, "outbox_entries", "Changes not yet sent to the server", status.entries);
             let oldest_s = status.oldest_age.unwrap_or_default().as_secs();
             gauge(registry, "outbox_oldest_seconds", "Age of the oldest unsent change", oldest_s);
@@ -125,8 +125,8 @@ impl Metrics {
             counter(registry, "fetched_bytes", "Bytes of content received", fetches.received_bytes);
         }
         let help = "Lost connections to the server";
-        counter(registry, "server_disconnects", help, sync.disconnects());
-        register_calls(registry, sync);
+        counter(registry, "server_disconnects", help, session.disconnects());
+        register_calls(registry, session);
     }
 }
 
@@ -189,10 +189,10 @@ fn register_primary(registry: &mut Registry, primary_lease: &PrimaryLease) {
     counter(registry, "database_failures", "Failed database statements", status.failures);
 }
 
-fn register_calls(registry: &mut Registry, sync: &RemoteSession) {
+fn register_calls(registry: &mut Registry, session: &RemoteSession) {
     let mut durations = Vec::new();
     let mut errors = Vec::new();
-    for (call, stats) in sync.calls() {
+    for (call, stats) in session.calls() {
         durations.push(([("call", call)], Durations(stats.durations.counts())));
         let failed = stats.failed.load(Ordering::Relaxed);
         errors.extend((failed > 0).then(|| ([("call", call)], ConstCounter::new(failed))));

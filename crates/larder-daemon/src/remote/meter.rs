@@ -4,7 +4,7 @@
 
 use larder_client::{Flow, RateLimiter, StreamLimiter};
 use larder_policy::StreamClass;
-use larder_server::bandwidth::accounts::{AccountTree, LimitPair, LimitedAccount};
+use larder_server::bandwidth::accounts::{AccountTree, LimitPair, LimitTarget};
 use larder_server::bandwidth::shaper::{LimitNode, StreamShare};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -29,7 +29,7 @@ impl RateLimiter for BandwidthMeter {
             Flow::Up | Flow::Down(None) => (self.root.clone(), self.root.clone()),
             // All calls for a file share its limit, so that files share bandwidth evenly.
             Flow::Down(Some(id)) => {
-                self.accounts.nested_limits(LimitedAccount::File(id.0), LimitedAccount::Fetch(id.0))
+                self.accounts.nested_limits(LimitTarget::File(id.0), LimitTarget::Fetch(id.0))
             }
         };
         let node =

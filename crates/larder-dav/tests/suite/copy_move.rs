@@ -88,7 +88,7 @@ fn delete_with_pause<T>(server: &Server, during_pause: impl FnOnce() -> T) -> (u
     });
     std::thread::scope(|scope| {
         let deleting = scope.spawn(|| server.status("DELETE", "/dav/home/one", &[]));
-        is_reached.recv().expect("the file exists");
+        is_reached.recv().expect("the server reaches the pause");
         let done = during_pause();
         drop((resume, is_reached));
         (deleting.join().expect("no panic"), done)

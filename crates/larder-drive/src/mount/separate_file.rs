@@ -187,7 +187,8 @@ impl WorkingFile {
                 let theirs = self.id;
                 let at = self.shared.drive.now();
                 ops.push(
-                    Conflict { theirs, ours: id, over: ConflictSubject::Content, at, old: None }.record_op(),
+                    Conflict { theirs, ours: id, subject: ConflictSubject::Content, at, old: None }
+                        .record_op(),
                 );
             }
             match self.shared.drive.commits().commit_unchecked(&actor, Vec::new(), ops, durability) {

@@ -128,7 +128,7 @@ fn copy_shares_chunks_and_rejects_copying_into_itself() {
     };
     copy(NodeId::ROOT, "e", Replace::Nothing).expect("the file is copied");
     assert_eq!(f.chunks.size(), before);
-    assert_eq!(f.read("/e/a").expect("the file is copied"), f.read("/d/a").expect("file exists"));
+    assert_eq!(f.read("/e/a").expect("the copy is read"), f.read("/d/a").expect("file exists"));
     assert_eq!(copy(folder, "in", Replace::Tree).expect_err("a copy into itself").kind(), ErrorKind::Invalid);
     assert_eq!(
         copy(NodeId::ROOT, "e", Replace::Nothing).expect_err("name is taken").kind(),

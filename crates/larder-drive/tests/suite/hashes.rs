@@ -209,7 +209,7 @@ fn computes_a_hash_on_request() {
     server.hash_all();
     assert_eq!(server.hash("partial"), None);
     assert_eq!(
-        server.drive.hashes().compute(&server.manifest_root("partial")).expect("the index lookup succeeds"),
+        server.drive.hashes().compute(&server.manifest_root("partial")).expect("hashing does not fail"),
         None
     );
 }

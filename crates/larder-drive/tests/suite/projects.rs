@@ -107,7 +107,7 @@ impl Server {
         };
         self.projects.mark(mark).expect("the chunks are marked");
         self.chunks.sweep(|id| live.contains(id));
-        self.projects.forget_deleted_chunks().expect("the index lookup succeeds");
+        self.projects.forget_deleted_chunks().expect("the deleted chunks are forgotten");
         live.into_iter().collect()
     }
 }

@@ -238,17 +238,19 @@ fn reported(f: &Fixture, rules: &str, version: u64) -> Vec<String> {
     let sink = changed.clone();
     let _subscription = f.filtered.subscribers().subscribe(
         Box::new(move |event| {
-            sink.lock().expect("no panic").extend(event.changes.iter().map(|change| match change {
-                CatalogChange::Linked { name, .. } => format!("+{name}"),
-                CatalogChange::Unlinked { name, .. } => format!("-{name}"),
-                other => panic!("{other:?}"),
+            sink.lock().expect("the lock is not poisoned").extend(event.changes.iter().map(|change| {
+                match change {
+                    CatalogChange::Linked { name, .. } => format!("+{name}"),
+                    CatalogChange::Unlinked { name, .. } => format!("-{name}"),
+                    other => panic!("{other:?}"),
+                }
             }));
         }),
         None,
     );
     let record = RulesRecord { version, text: rules.to_owned(), ..RulesRecord::default() };
     f.filtered.begin_rules_update().apply(&record, f.unfiltered.catalog()).expect("the rules are adopted");
-    let mut changed = changed.lock().expect("no panic").clone();
+    let mut changed = changed.lock().expect("the lock is not poisoned").clone();
     changed.sort_unstable();
     changed
 }
@@ -292,7 +294,7 @@ fn a_delayed_reply_does_not_replace_newer_rules() {
     let rules_record =
         |version, text: &str| RulesRecord { version, text: text.to_owned(), ..RulesRecord::default() };
     let server = Mutex::new(rules_record(2, "exclude films"));
-    let read = || server.lock().expect("no panic").clone();
+    let read = || server.lock().expect("the lock is not poisoned").clone();
     let requested = mpsc::channel();
     let changed = mpsc::channel();
     std::thread::scope(|scope| {
@@ -302,7 +304,7 @@ fn a_delayed_reply_does_not_replace_newer_rules() {
             requested.1.recv().expect("the other thread sent its request");
             let update = f.filtered.begin_rules_update();
             let new = rules_record(3, "exclude *.iso");
-            *server.lock().expect("no panic") = new.clone();
+            *server.lock().expect("the lock is not poisoned") = new.clone();
             update.apply(&new, f.unfiltered.catalog()).expect("the rules are adopted");
             // The other thread may have stopped waiting.
             let _ = changed.0.send(());

@@ -178,7 +178,7 @@ mod tests {
         assert!(pages.is_pending(NodeId(7)));
         drop(first);
         assert!(pages.push(NodeId(9)));
-        assert_eq!(drops.recv_timeout(timeout), Ok(9), "page 7 is still being read");
+        assert_eq!(drops.recv_timeout(timeout), Ok(9), "inode 7 is still being read");
         drop(second);
         assert_eq!(drops.recv_timeout(timeout), Ok(7));
         pages.shut_down();

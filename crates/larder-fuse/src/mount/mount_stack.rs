@@ -272,7 +272,7 @@ pub(crate) fn entries(folder: &OwnedFd) -> rustix::io::Result<Vec<OsString>> {
     Ok(names)
 }
 
-/// Counts the entries of the folder underneath all mounts at `mountpoint`, up to [`MAX_HIDDEN_ENTRIES`].
+/// Counts the entries in the folder underneath all mounts at `mountpoint`, up to [`MAX_HIDDEN_ENTRIES`].
 /// Returns `None` without root privileges. See open_tree(2).
 pub fn count_hidden_entries(mountpoint: &Path) -> Option<usize> {
     let parent = mountpoint.parent()?;

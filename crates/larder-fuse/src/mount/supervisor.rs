@@ -47,7 +47,7 @@ pub(crate) struct SupervisedMount {
     pub(crate) server_pid: u32,
     /// The minor device number.
     pub(crate) minor: u32,
-    /// The source in the table of mounts.
+    /// The source shown in the mount table.
     pub(crate) source: PathBuf,
     /// The first mount point.
     pub(crate) mountpoint: PathBuf,
@@ -96,7 +96,8 @@ impl Supervisor {
         self.child.is_none()
     }
 
-    /// Asks the supervisor to unmount. The server finds out when its connection closes.
+    /// Asks the supervisor to unmount, without waiting. The unmount closes the FUSE connection, which tells
+    /// the server that it is done.
     pub(crate) fn unmount(&self) {
         let _ = rustix::net::send(&self.socket, UNMOUNT, SendFlags::NOSIGNAL);
     }

@@ -38,7 +38,7 @@ impl Row {
     fn attributes(&self, side: Side) -> Option<Attributes> {
         match (side, &self.local) {
             (Side::Remote, _) => self.remote_item().map(|item| item.attributes.clone()),
-            (Side::Local, SideState::Is(item)) => {
+            (Side::Local, SideState::Present(item)) => {
                 let ChangeToken { mode, mtime, .. } = self.change_token;
                 Some(Attributes { mode, mtime, xattrs: item.attributes.xattrs.clone() })
             }

@@ -93,7 +93,7 @@ fn describe_side(side: Side) -> &'static str {
 
 /// Returns true if `side` has lost every item of the last common state and has no new items.
 fn is_empty(rows: &Rows, side: Side, base_counts: &ItemCounts) -> bool {
-    let has_item = |row: &Row| matches!(row.state(side), SideState::Is(_) | SideState::Unknown);
+    let has_item = |row: &Row| matches!(row.state(side), SideState::Present(_) | SideState::Unknown);
     !rows.values().any(has_item)
         && rows.values().filter(|row| row.base.is_some() && *row.state(side) == SideState::Gone).count()
             as u64
@@ -108,7 +108,7 @@ fn is_deletion(action: &SyncAction, side: Side, rows: &Rows) -> bool {
 /// Returns true if a file's content changed on `side`. A file that has not been hashed yet counts only if its
 /// mtime also changed.
 fn is_rewritten(row: &Row, side: Side) -> bool {
-    let (Some(base), SideState::Is(item)) = (&row.base, row.state(side)) else { return false };
+    let (Some(base), SideState::Present(item)) = (&row.base, row.state(side)) else { return false };
     let may_be_same =
         matches!(item.content, ItemContent::Unread(_)) && item.attributes.mtime == base.local.mtime;
     row.change(side) == ItemChange::Content && !may_be_same

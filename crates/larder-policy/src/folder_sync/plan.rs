@@ -145,7 +145,7 @@ fn gone_ids(rows: &Rows, side: Side) -> HashSet<ItemId> {
         let id = row.base.as_ref()?.id(side);
         let is_gone = match row.state(side) {
             SideState::Gone => true,
-            SideState::Is(item) => item.id != id,
+            SideState::Present(item) => item.id != id,
             SideState::Same | SideState::Unknown => false,
         };
         (is_gone && id.number != 0).then_some(id)
@@ -182,7 +182,9 @@ impl DifferingPath<'_> {
     /// Returns how a side has changed. An item that was moved here counts as new content.
     fn change(&self, side: Side) -> ItemChange {
         let was_moved_here = match self.row.state(side) {
-            SideState::Is(item) => self.is_replaced(side) && self.gone_ids[side as usize].contains(&item.id),
+            SideState::Present(item) => {
+                self.is_replaced(side) && self.gone_ids[side as usize].contains(&item.id)
+            }
             _ => false,
         };
         if was_moved_here { ItemChange::Content } else { self.row.change(side) }
@@ -191,7 +193,7 @@ impl DifferingPath<'_> {
     /// Returns true if the item at this path on `side` is not the one recorded in the common state.
     fn is_replaced(&self, side: Side) -> bool {
         match (self.row.state(side), &self.row.base) {
-            (SideState::Is(item), Some(base)) => item.id != base.id(side),
+            (SideState::Present(item), Some(base)) => item.id != base.id(side),
             _ => false,
         }
     }
@@ -235,7 +237,8 @@ impl DifferingPath<'_> {
 
     /// Chooses the action for a path that changed on both sides.
     fn merge(&self, plan: &mut SyncPlan) -> Option<SyncAction> {
-        let (SideState::Is(local), SideState::Is(remote)) = (&self.row.local, &self.row.remote) else {
+        let (SideState::Present(local), SideState::Present(remote)) = (&self.row.local, &self.row.remote)
+        else {
             return None;
         };
         if local.content == remote.content {

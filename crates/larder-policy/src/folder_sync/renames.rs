@@ -27,7 +27,7 @@ pub fn files_to_read(rows: &Rows) -> Vec<TreePath> {
         sizes.insert(base.local.size_bytes);
     }
     let needs_read = |row: &Row| match &row.local {
-        SideState::Is(Item { id, content: ItemContent::Unread(size_bytes), .. }) => {
+        SideState::Present(Item { id, content: ItemContent::Unread(size_bytes), .. }) => {
             let is_moved = id.number != 0 && ids.contains(id);
             let was_folder = row.base.as_ref().is_some_and(|base| base.remote.content.is_folder());
             let is_new = row.base.is_none() && !is_moved;
@@ -74,7 +74,7 @@ fn moves(rows: &Rows, side: Side) -> Moves<'_> {
     }
     let mut moves = Moves::new();
     for (path, row) in rows.iter().filter(|(_, row)| row.base.is_none()) {
-        let SideState::Is(item) = row.state(side) else { continue };
+        let SideState::Present(item) = row.state(side) else { continue };
         let id_match = by_id.get(&item.id).filter(|(_, content)| is_same_kind(content, &item.content));
         let base_path = match (id_match, &item.content) {
             (Some((base_path, _)), _) => Some(*base_path),
@@ -114,7 +114,7 @@ impl<'a> RenamePlanner<'a> {
         let row = &self.rows[base_path];
         let is_same = match row.state(on) {
             SideState::Same => true,
-            SideState::Is(item) => row.base.as_ref().is_some_and(|base| base.id(on) == item.id),
+            SideState::Present(item) => row.base.as_ref().is_some_and(|base| base.id(on) == item.id),
             SideState::Gone | SideState::Unknown => false,
         };
         if (from == base_path && !is_same) || (from != to && self.rows[to].exists_on(on)) {

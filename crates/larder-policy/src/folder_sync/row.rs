@@ -154,7 +154,8 @@ pub enum SideState {
     /// The item could not be read. This is never treated as a deletion.
     Unknown,
     /// The item as it is now.
-    Is(Item),
+    #[serde(rename = "Is")]
+    Present(Item),
 }
 
 /// A path that differs on at least one side.
@@ -198,7 +199,7 @@ impl Row {
         match self.state(side) {
             SideState::Same => self.base.is_some(),
             SideState::Gone => false,
-            SideState::Unknown | SideState::Is(_) => true,
+            SideState::Unknown | SideState::Present(_) => true,
         }
     }
 
@@ -206,7 +207,7 @@ impl Row {
     pub fn content(&self, side: Side) -> Option<&ItemContent> {
         match self.state(side) {
             SideState::Same => self.base.as_ref().map(|base| &base.remote.content),
-            SideState::Is(item) => Some(&item.content),
+            SideState::Present(item) => Some(&item.content),
             SideState::Gone | SideState::Unknown => None,
         }
     }
@@ -214,7 +215,7 @@ impl Row {
     /// Returns the change token of the local item, or `None` if the item is absent or unknown.
     pub fn local_change_token(&self) -> Option<ChangeToken> {
         match &self.local {
-            SideState::Is(_) => Some(self.change_token),
+            SideState::Present(_) => Some(self.change_token),
             SideState::Same => self.base.as_ref().map(|base| base.local),
             SideState::Gone | SideState::Unknown => None,
         }
@@ -223,7 +224,7 @@ impl Row {
     /// Returns the server's item; `None` if there is none or it is unknown.
     pub fn remote_item(&self) -> Option<&Item> {
         match &self.remote {
-            SideState::Is(item) => Some(item),
+            SideState::Present(item) => Some(item),
             SideState::Same => self.base.as_ref().map(|base| &base.remote),
             SideState::Gone | SideState::Unknown => None,
         }
@@ -243,7 +244,7 @@ impl Row {
             SideState::Same => return ItemChange::Same,
             SideState::Gone => return ItemChange::Gone,
             SideState::Unknown => return ItemChange::Unknown,
-            SideState::Is(item) => item,
+            SideState::Present(item) => item,
         };
         let Some(base) = &self.base else { return ItemChange::Content };
         let is_restored =

@@ -90,7 +90,11 @@ mod tests {
             precise_percent_of(5, 5),
         ];
         assert_eq!(all, [0.49, 99.99, 100.0]);
-        assert_eq!(precise_percent_of(0, 0), 0.0, "an empty file is published at once");
+        assert_eq!(
+            precise_percent_of(0, 0),
+            0.0,
+            "callers report 100 themselves once an empty file is complete"
+        );
     }
 
     #[test]

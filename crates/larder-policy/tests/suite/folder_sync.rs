@@ -34,7 +34,7 @@ fn change_token_of(item: &Item) -> ChangeToken {
 /// Returns the row for a path that has changed since both sides had `base`.
 fn changed_row(base: &Item, local: SideState, remote: SideState) -> Row {
     let change_token =
-        if let SideState::Is(item) = &local { change_token_of(item) } else { ChangeToken::default() };
+        if let SideState::Present(item) = &local { change_token_of(item) } else { ChangeToken::default() };
     Row { base: Some(synced(base)), local, remote, change_token }
 }
 
@@ -62,10 +62,16 @@ fn options(policy: ConflictPolicy, sync_deletions: bool) -> Options {
 #[test]
 fn first_run_copies_missing_items_both_ways() {
     let rows = rows([
-        ("both", new_row(SideState::Is(item(1, file_content(1))), SideState::Is(item(2, file_content(1))))),
-        ("here", new_row(SideState::Is(item(3, ItemContent::Folder)), SideState::Same)),
-        ("here/a", new_row(SideState::Is(item(4, file_content(2))), SideState::Same)),
-        ("there", new_row(SideState::Same, SideState::Is(item(5, file_content(3))))),
+        (
+            "both",
+            new_row(
+                SideState::Present(item(1, file_content(1))),
+                SideState::Present(item(2, file_content(1))),
+            ),
+        ),
+        ("here", new_row(SideState::Present(item(3, ItemContent::Folder)), SideState::Same)),
+        ("here/a", new_row(SideState::Present(item(4, file_content(2))), SideState::Same)),
+        ("there", new_row(SideState::Same, SideState::Present(item(5, file_content(3))))),
     ]);
     let plan = plan(&rows, &options(ConflictPolicy::KeepBoth, true));
     let expected = [
@@ -82,7 +88,7 @@ fn first_run_copies_missing_items_both_ways() {
 fn first_run_keeps_both_versions_of_a_differing_file() {
     let rows = rows([(
         "a",
-        new_row(SideState::Is(item(1, file_content(1))), SideState::Is(item(2, file_content(2)))),
+        new_row(SideState::Present(item(1, file_content(1))), SideState::Present(item(2, file_content(2)))),
     )]);
     for sync_deletions in [false, true] {
         let plan = plan(&rows, &options(ConflictPolicy::KeepBoth, sync_deletions));
@@ -100,7 +106,7 @@ fn both_sides_keep_their_extended_attributes() {
     };
     let [local, remote] = [tagged(&["both", "here"]), tagged(&["both", "there"])];
     let merged = tagged(&["both", "here", "there"]);
-    let current_states = || (SideState::Is(local.clone()), SideState::Is(remote.clone()));
+    let current_states = || (SideState::Present(local.clone()), SideState::Present(remote.clone()));
     // Once without a common state, and once after both sides have added and removed attributes.
     for base in [None, Some(synced(&tagged(&["both", "gone"])))] {
         let (local, remote) = current_states();
@@ -112,7 +118,7 @@ fn both_sides_keep_their_extended_attributes() {
     // The server receives the remaining attributes in the next round.
     let (here, there) = current_states();
     let after = new_row(here, there).synced_after_copy(Side::Local, change_token_of(&merged), remote.clone());
-    let next = Row { base: Some(after), local: SideState::Is(merged.clone()), ..Row::default() };
+    let next = Row { base: Some(after), local: SideState::Present(merged.clone()), ..Row::default() };
     assert_eq!(next.wanted_attributes(Side::Remote).xattrs, merged.attributes.xattrs);
     let plan = plan(&rows([("a", next)]), &options(ConflictPolicy::KeepBoth, true));
     assert_eq!(plan.actions, [SyncAction::Copy(Side::Remote, path("a"))]);
@@ -124,7 +130,7 @@ fn a_change_wins_over_the_deletion_of_its_folder() {
         [item(1, ItemContent::Folder), item(2, file_content(1)), item(3, file_content(2))];
     let rows = rows([
         ("a", changed_row(&folder, SideState::Same, SideState::Gone)),
-        ("a/changed", changed_row(&old, SideState::Is(item(2, file_content(3))), SideState::Gone)),
+        ("a/changed", changed_row(&old, SideState::Present(item(2, file_content(3))), SideState::Gone)),
         ("a/other", changed_row(&other, SideState::Same, SideState::Gone)),
     ]);
     let plan = plan(&rows, &options(ConflictPolicy::KeepBoth, true));
@@ -150,7 +156,7 @@ fn file_restored_after_an_interrupted_deletion_is_kept() {
     for on in Side::BOTH {
         let file = item(1, file_content(1));
         // The run deleted the file on the other side, and was interrupted before recording the deletion.
-        let mut row = changed_row(&file, SideState::Is(file.clone()), SideState::Gone);
+        let mut row = changed_row(&file, SideState::Present(file.clone()), SideState::Gone);
         if on == Side::Remote {
             std::mem::swap(&mut row.local, &mut row.remote);
         }
@@ -184,8 +190,10 @@ fn each_policy_resolves_concurrent_edits() {
     let mut newer = item(1, file_content(2));
     newer.attributes.mtime = Timestamp(1);
     let older = item(1, file_content(3));
-    let rows =
-        rows([("a.txt", changed_row(&item(1, file_content(1)), SideState::Is(newer), SideState::Is(older)))]);
+    let rows = rows([(
+        "a.txt",
+        changed_row(&item(1, file_content(1)), SideState::Present(newer), SideState::Present(older)),
+    )]);
     let decided = |policy| {
         let mut plan = plan(&rows, &options(policy, false));
         assert!(plan.conflicts.contains(&path("a.txt")), "{policy:?}");
@@ -206,9 +214,9 @@ fn each_policy_resolves_concurrent_edits() {
 fn a_moved_folder_is_one_rename() {
     let [folder, file] = [item(1, ItemContent::Folder), item(2, file_content(1))];
     let rows = rows([
-        ("new", new_row(SideState::Is(item(3, ItemContent::Folder)), SideState::Same)),
-        ("new/b", new_row(SideState::Is(folder.clone()), SideState::Same)),
-        ("new/b/file", new_row(SideState::Is(file.clone()), SideState::Same)),
+        ("new", new_row(SideState::Present(item(3, ItemContent::Folder)), SideState::Same)),
+        ("new/b", new_row(SideState::Present(folder.clone()), SideState::Same)),
+        ("new/b/file", new_row(SideState::Present(file.clone()), SideState::Same)),
         ("old", changed_row(&folder, SideState::Gone, SideState::Same)),
         ("old/file", changed_row(&file, SideState::Gone, SideState::Same)),
     ]);
@@ -222,7 +230,7 @@ fn a_moved_folder_is_one_rename() {
 
 #[test]
 fn reads_only_files_that_affect_the_plan() {
-    let unread_file = |number, size_bytes| SideState::Is(item(number, ItemContent::Unread(size_bytes)));
+    let unread_file = |number, size_bytes| SideState::Present(item(number, ItemContent::Unread(size_bytes)));
     let rows = rows([
         ("changed", changed_row(&item(1, file_content(1)), unread_file(1, 2), SideState::Same)),
         (
@@ -230,7 +238,7 @@ fn reads_only_files_that_affect_the_plan() {
             changed_row(
                 &item(2, file_content(1)),
                 unread_file(2, 2),
-                SideState::Is(item(2, file_content(3))),
+                SideState::Present(item(2, file_content(3))),
             ),
         ),
         ("deleted", changed_row(&item(3, file_content(4)), SideState::Gone, SideState::Same)),
@@ -259,7 +267,7 @@ fn holds_back([deleted, files]: [u64; 2], is_rest_changed: bool, percent: Option
     let row = |number| {
         let base = item(number, file_content(number));
         let other = if is_rest_changed {
-            SideState::Is(item(number, file_content(number + files)))
+            SideState::Present(item(number, file_content(number + files)))
         } else {
             SideState::Same
         };

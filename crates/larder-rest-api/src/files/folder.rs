@@ -169,7 +169,7 @@ struct FullScanListing {
 }
 
 impl FullScanListing {
-    /// Returns a page of up to `max_entries` entries of the folder that is, or was, at `path`.
+    /// Returns a page of up to `max_entries` entries from the folder that is, or was, at `path`.
     fn page(&self, call: &ApiCall, path: &DrivePath, max_entries: usize) -> HandlerResult {
         let Self { at, only_folders, order, offset, from } = self;
         let handle = open_project(call, ProjectAction::Read)?;

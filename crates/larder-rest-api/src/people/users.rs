@@ -185,8 +185,8 @@ pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
     let name = call.param("name");
     call.services.remove_user(call.require_caller()?, name).map_err(denied_as_conflict)?;
     bandwidth::prune_removed_users(call);
-    let leaving = LeavingUser { name: name.to_owned(), state: AccountState::Leaving };
-    Ok(Reply::json(StatusCode::ACCEPTED, &leaving))
+    let user = LeavingUser { name: name.to_owned(), state: AccountState::BeingRemoved };
+    Ok(Reply::json(StatusCode::ACCEPTED, &user))
 }
 
 fn with_version(services: &Services, account: Versioned<Account>) -> Result<User> {

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
-/// An account that can have limits.
+/// The user, device or file that a limit applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum LimitedAccount {
+pub enum LimitTarget {
     /// A user, by name, across all of the user's devices and connections.
     User(String),
     /// A device, by id.
@@ -21,6 +21,9 @@ pub enum LimitedAccount {
     /// User-requested fetches of one file, by node ID.
     Fetch(u64),
 }
+
+/// The former name of [`LimitTarget`], which `larder-cli` still uses.
+pub type LimitedAccount = LimitTarget;
 
 /// The limits of an account in both directions.
 pub struct LimitPair {
@@ -53,14 +56,14 @@ pub(crate) struct RatePair {
 }
 
 /// A callback that returns an account's current rates.
-pub(crate) type RateLookup = Box<dyn Fn(&LimitedAccount) -> RatePair + Send + Sync>;
+pub(crate) type RateLookup = Box<dyn Fn(&LimitTarget) -> RatePair + Send + Sync>;
 
 /// The tree of accounts that currently have connections.
 pub struct AccountTree {
     root: Arc<LimitPair>,
     rate_lookup: RateLookup,
     /// Accounts with connections. Accounts without connections are dropped together with their limits.
-    active: Mutex<HashMap<LimitedAccount, Weak<LimitPair>>>,
+    active: Mutex<HashMap<LimitTarget, Weak<LimitPair>>>,
     /// Serializes looking up and setting rates, so that an older rate never overwrites a newer one.
     rate_lock: Mutex<()>,
 }
@@ -85,18 +88,14 @@ impl AccountTree {
         active.iter().for_each(|(account, limits)| self.refresh_rate(account, limits));
     }
 
-    fn refresh_rate(&self, account: &LimitedAccount, limits: &LimitPair) {
+    fn refresh_rate(&self, account: &LimitTarget, limits: &LimitPair) {
         let _guard = self.rate_lock.lock();
         limits.set_rates((self.rate_lookup)(account));
     }
 
     /// Returns the limits of two nested accounts: `parent`, which is under the total, and `child`, which is
     /// under `parent`.
-    pub fn nested_limits(
-        &self,
-        parent: LimitedAccount,
-        child: LimitedAccount,
-    ) -> (Arc<LimitPair>, Arc<LimitPair>) {
+    pub fn nested_limits(&self, parent: LimitTarget, child: LimitTarget) -> (Arc<LimitPair>, Arc<LimitPair>) {
         let parent = self.limits(parent, &self.root);
         let child = self.limits(child, &parent);
         (parent, child)
@@ -104,7 +103,7 @@ impl AccountTree {
 
     /// Returns the limits of `account`, creating them under `parent` if necessary. The account exists for as
     /// long as its limits are in use.
-    pub(crate) fn limits(&self, account: LimitedAccount, parent: &LimitPair) -> Arc<LimitPair> {
+    pub(crate) fn limits(&self, account: LimitTarget, parent: &LimitPair) -> Arc<LimitPair> {
         let mut active = self.active.lock();
         if let Some(limits) = active.get(&account).and_then(Weak::upgrade) {
             return limits;

@@ -1,7 +1,7 @@
 //! The configured bandwidth limits, as saved in the catalog: limits for the whole server or mount, limits for
 //! users and devices, and a device's network mode.
 
-use super::accounts::LimitedAccount;
+use super::accounts::LimitTarget;
 use larder_core::{Error, ErrorKind, Result};
 use larder_drive::{Actor, Drive, Frontend};
 use larder_policy::{Direction, NetworkMode, Timetable};
@@ -141,7 +141,7 @@ pub struct LimitTable {
     /// Limits of the whole server or mount.
     pub global: RateLimits,
     /// Limits for individual users and devices.
-    pub per_account: BTreeMap<LimitedAccount, RateLimits>,
+    pub per_account: BTreeMap<LimitTarget, RateLimits>,
     /// How much a device may use its network.
     pub network_mode: NetworkMode,
 }
@@ -150,7 +150,7 @@ pub struct LimitTable {
 #[derive(Clone, Debug, Default)]
 pub struct LimitUpdate {
     /// The user or device that the limits apply to; `None` means the whole server or mount.
-    pub account: Option<LimitedAccount>,
+    pub account: Option<LimitTarget>,
     /// The limits that change.
     pub limits: RateLimits,
     /// The new network mode, if it changes.
@@ -180,10 +180,10 @@ impl LimitTable {
                 key => {
                     let user = key
                         .strip_prefix(settings::USER_LIMITS_PREFIX)
-                        .map(|name| LimitedAccount::User(name.to_owned()));
+                        .map(|name| LimitTarget::User(name.to_owned()));
                     let device = key
                         .strip_prefix(settings::DEVICE_LIMITS_PREFIX)
-                        .map(|id| LimitedAccount::Device(id.to_owned()));
+                        .map(|id| LimitTarget::Device(id.to_owned()));
                     if let Some(account) = user.or(device) {
                         let texts = serde_json::from_str(&text).map_err(corrupt)?;
                         table.per_account.insert(account, RateLimits::parse(&texts)?);
@@ -255,9 +255,9 @@ impl LimitTable {
         }
         for account in self.per_account.keys().chain(before.per_account.keys()) {
             let key = match account {
-                LimitedAccount::User(name) => [settings::USER_LIMITS_PREFIX, name].concat(),
-                LimitedAccount::Device(id) => [settings::DEVICE_LIMITS_PREFIX, id].concat(),
-                LimitedAccount::File(_) | LimitedAccount::Fetch(_) => continue,
+                LimitTarget::User(name) => [settings::USER_LIMITS_PREFIX, name].concat(),
+                LimitTarget::Device(id) => [settings::DEVICE_LIMITS_PREFIX, id].concat(),
+                LimitTarget::File(_) | LimitTarget::Fetch(_) => continue,
             };
             if self.per_account.get(account) != before.per_account.get(account) {
                 set_record(
@@ -275,11 +275,11 @@ impl LimitTable {
 }
 
 /// Returns false if `account` is a user or device that does not exist.
-pub fn account_exists(services: &Services, account: &LimitedAccount) -> Result<bool> {
+pub fn account_exists(services: &Services, account: &LimitTarget) -> Result<bool> {
     let result = match account {
-        LimitedAccount::User(name) => services.records().user(name).map(drop),
-        LimitedAccount::Device(id) => services.tokens().find(&Caller::operator(""), id).map(drop),
-        LimitedAccount::File(_) | LimitedAccount::Fetch(_) => Ok(()),
+        LimitTarget::User(name) => services.records().user(name).map(drop),
+        LimitTarget::Device(id) => services.tokens().find(&Caller::operator(""), id).map(drop),
+        LimitTarget::File(_) | LimitTarget::Fetch(_) => Ok(()),
     };
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),

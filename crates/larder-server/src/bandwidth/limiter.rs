@@ -2,7 +2,7 @@
 //! change is saved before it takes effect, so a failed save changes nothing. The streams themselves are
 //! delayed by `shaper`.
 
-use super::accounts::{AccountTree, LimitPair, LimitedAccount, RatePair};
+use super::accounts::{AccountTree, LimitPair, LimitTarget, RatePair};
 use super::limit_table::{LimitTable, LimitUpdate};
 use super::shaper::{LimitNode, Shaper};
 use crate::system::clock;
@@ -51,8 +51,8 @@ impl Limiter {
         let root = Arc::new(LimitPair { up: total.child(), down: total.child() });
         let table = Arc::new(Mutex::new(table));
         let shared_table = table.clone();
-        let rates = move |account: &LimitedAccount| {
-            if let LimitedAccount::Fetch(file) = account {
+        let rates = move |account: &LimitTarget| {
+            if let LimitTarget::Fetch(file) = account {
                 return RatePair { up: None, down: fetch_limit(NodeId(*file)) };
             }
             let table = shared_table.lock();

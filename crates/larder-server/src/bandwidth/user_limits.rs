@@ -1,7 +1,7 @@
 //! The limits that users set for themselves and their devices through the REST API. These are the same limits
 //! that `larder limit --user` and `--device` set.
 
-use super::accounts::LimitedAccount;
+use super::accounts::LimitTarget;
 use super::limit_table::{LimitUpdate, RateLimits};
 use super::limiter::Limiter;
 use larder_core::Result;
@@ -20,8 +20,8 @@ pub fn user_limiter(limiter: Arc<Limiter>, services: Arc<Services>) -> UserLimit
     let get_or_set =
         move |caller: &Caller, device: Option<&str>, new_limits: Option<UserLimits>| -> Result<UserLimits> {
             let account = match device {
-                Some(id) => LimitedAccount::Device(id.to_owned()),
-                None => LimitedAccount::User(caller.user.clone()),
+                Some(id) => LimitTarget::Device(id.to_owned()),
+                None => LimitTarget::User(caller.user.clone()),
             };
             if let Some(UserLimits { up, down }) = new_limits {
                 // Limits of deleted devices would otherwise count toward the maximum number of accounts that can

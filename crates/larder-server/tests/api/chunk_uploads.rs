@@ -47,7 +47,7 @@ fn uploaded_chunks_are_no_longer_missing() {
     assert_eq!((response.status, response.body.to_vec()), (200, encode_ids(&ids)), "in the requested order");
     assert_eq!(missing(&world, &ed, &ids), b"");
     for (id, body) in ids.iter().zip(&bodies) {
-        assert!(world.drive.chunks().get(id).expect("the chunk is stored") == body.as_slice());
+        assert!(world.drive.chunks().get(id).expect("the store is readable") == body.as_slice());
     }
 }
 

@@ -13,7 +13,7 @@ impl Accounts {
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn list(&self, after: Option<&RecordCursor>, limit: usize) -> Result<RecordPage<Account>> {
         let mut page: RecordPage<Account> = self.records.list(None, RecordRange::All, after, limit)?;
-        page.items.retain(|account| account.state != AccountState::Leaving);
+        page.items.retain(|account| account.state != AccountState::BeingRemoved);
         Ok(page)
     }
 

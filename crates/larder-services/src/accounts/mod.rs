@@ -169,7 +169,7 @@ impl Accounts {
         check_name(name)?;
         let message = match self.records.account(name)?.map(|existing| existing.record.state) {
             None => return Ok(()),
-            Some(AccountState::Leaving) => format!("user {name} is still being removed"),
+            Some(AccountState::BeingRemoved) => format!("user {name} is still being removed"),
             Some(AccountState::Active | AccountState::Disabled) => format!("user {name} already exists"),
         };
         Err(Error::exists(message))

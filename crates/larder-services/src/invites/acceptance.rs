@@ -70,8 +70,8 @@ impl Invites {
         Ok((invite, project.record.name))
     }
 
-    /// Prepares adding the caller's user to the project. If the user already has the invitation's role or a
-    /// higher one, they keep that role and no use is consumed.
+    /// Prepares a commit that adds the caller's user to the project. If the user already has the invitation's
+    /// role or a higher one, they keep that role and no use is consumed.
     ///
     /// # Errors
     /// `NotFound` if the user cannot join with the invitation; `Denied` for the operator, or if the project

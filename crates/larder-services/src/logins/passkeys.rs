@@ -34,7 +34,7 @@ impl Logins {
         Ok(URL_SAFE_NO_PAD.encode(blake3::hash(&encrypted).as_bytes()))
     }
 
-    /// Prepares adding a passkey for the caller's user.
+    /// Prepares a commit that adds a passkey for the caller's user.
     ///
     /// # Errors
     /// `Denied` unless the user has authenticated recently, or if the user already has 20 passkeys; `Invalid`

@@ -106,8 +106,8 @@ impl Logins {
         Ok(TotpSecret { secret, uri })
     }
 
-    /// Prepares enabling the second factor, if `code` proves that the app has the secret. Returns the
-    /// recovery codes, of which only hashes are stored.
+    /// Prepares a commit that enables the second factor, if `code` proves that the app has the secret.
+    /// Returns the recovery codes, of which only hashes are stored.
     ///
     /// # Errors
     /// `Invalid` for a wrong code, or if no secret has been generated; `Denied` for a token; catalog errors.

@@ -15,7 +15,7 @@ impl Records {
     /// # Errors
     /// `NotFound` for an unknown user, and for one who is being removed; catalog errors.
     pub fn user(&self, name: &str) -> Result<Versioned<Account>> {
-        let account = self.account(name)?.filter(|stored| stored.record.state != AccountState::Leaving);
+        let account = self.account(name)?.filter(|stored| stored.record.state != AccountState::BeingRemoved);
         account.ok_or_else(|| unknown_user(name))
     }
 
@@ -33,7 +33,7 @@ impl Records {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub(crate) fn account_being_removed(&self, name: &str) -> Result<Option<Versioned<Account>>> {
-        Ok(self.account(name)?.filter(|stored| stored.record.state == AccountState::Leaving))
+        Ok(self.account(name)?.filter(|stored| stored.record.state == AccountState::BeingRemoved))
     }
 
     /// Returns the record of a project, even if the project has been deleted or purged.

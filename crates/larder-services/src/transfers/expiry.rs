@@ -1,6 +1,6 @@
-//! Fails expired transfers, and removes old transfers and the transfers of a removed user or project. Called
-//! by `sweeps` and `user_removal`. A transfer that fails here is kept for a week, like any other finished
-//! transfer.
+//! Marks expired transfers as failed, and removes old transfers and the transfers of a removed user or
+//! project. Called by `sweeps` and `user_removal`. A transfer that fails here is kept for a week, like any
+//! other finished transfer.
 
 use super::Transfers;
 use super::request::{guard_name, remove_with_log};
@@ -11,7 +11,8 @@ use larder_store::Durability;
 use larder_store::catalog::{MAX_RECORDS_PER_PAGE, RecordRange};
 
 impl Transfers {
-    /// Fails open transfers that have expired, and removes old ones, up to [`MAX_RECORDS_PER_PAGE`] of them.
+    /// Marks expired transfers as failed, or removes them if they had already finished. Handles up to
+    /// [`MAX_RECORDS_PER_PAGE`] transfers per call.
     ///
     /// # Errors
     /// `Conflict` if one of them changed concurrently; catalog errors.
@@ -55,10 +56,10 @@ impl Transfers {
     }
 
     fn remove_transfer(&self, transfer: &Versioned<Transfer>) -> Result<()> {
-        let count = self.records.guard(&guard_name(&transfer.record.user))?;
+        let count_guard = self.records.guard(&guard_name(&transfer.record.user))?;
         let mut changes = RecordChanges::default();
         remove_with_log(&mut changes, transfer);
-        changes.set_count(&count, count.record.count.saturating_sub(1));
+        changes.set_count(&count_guard, count_guard.record.count.saturating_sub(1));
         self.records.commit_with(changes, Durability::Process)
     }
 }

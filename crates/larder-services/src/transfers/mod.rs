@@ -178,7 +178,7 @@ impl Transfers {
             // Check whether the server can act as the source, but only if the report has new progress,
             // because the check looks up every chunk of the file.
             if matches!(*input, TransferInput::Arrived(bytes) if bytes > current.record.file.done_bytes())
-                && let Some(source_change) = self.new_server_source(&project.drive, &current.record)?
+                && let Some(source_change) = self.server_fallback_input(&project.drive, &current.record)?
             {
                 self.advance_transfer(current, source_change)??;
                 current = self.visible_transfer(caller, project, id)?;

@@ -83,14 +83,14 @@ impl Transfers {
             unknown_fields: UnknownFields::new(),
         };
         self.refresh_hosts(&mut transfer);
-        if let Some(input) = self.new_server_source(&project.drive, &transfer)? {
+        if let Some(input) = self.server_fallback_input(&project.drive, &transfer)? {
             transfer.file.handle(input)?;
         }
         transfer.expires_at = self.expiry_for(&transfer);
         Ok(transfer)
     }
 
-    /// Prepares storing a new transfer. If the same device has an interrupted transfer of the same content,
+    /// Prepares a new transfer. If the same device has an interrupted transfer of the same content,
     /// that transfer is renewed, resumed and returned instead. After committing, call
     /// [`Transfers::notify_requested`].
     ///
@@ -119,12 +119,12 @@ impl Transfers {
             // Check the account, so that the commit fails and leaves no transfer behind if the user is
             // removed concurrently.
             changes.require_unchanged(&self.records.user(&transfer.user)?);
-            let count = self.records.guard(&guard_name(&transfer.user))?;
-            if count.record.count < MAX_TRANSFERS_PER_USER {
-                changes.set_count(&count, count.record.count + 1);
+            let count_guard = self.records.guard(&guard_name(&transfer.user))?;
+            if count_guard.record.count < MAX_TRANSFERS_PER_USER {
+                changes.set_count(&count_guard, count_guard.record.count + 1);
             } else {
                 self.replace_old_transfer(&mut changes, &transfer.user)?;
-                changes.require_unchanged(&count);
+                changes.require_unchanged(&count_guard);
             }
             changes.put(&transfer, Precondition::Absent);
         }

@@ -69,7 +69,7 @@ impl Transfers {
     ///
     /// # Errors
     /// `Corrupt` for a damaged record or manifest; catalog errors.
-    pub(super) fn new_server_source(
+    pub(super) fn server_fallback_input(
         &self,
         drive: &Drive,
         transfer: &Transfer,

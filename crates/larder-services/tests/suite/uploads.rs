@@ -85,7 +85,7 @@ fn read(services: &Services, caller: &Caller, path: &str) -> (Vec<u8>, usize) {
     loop {
         let block = reader.read(bytes.len() as u64, usize::MAX).expect("the file is readable");
         if block.is_empty() {
-            return (bytes, drive.history().versions(&path).expect("the file exists").len());
+            return (bytes, drive.history().versions(&path).expect("the history is readable").len());
         }
         bytes.extend_from_slice(&block);
     }

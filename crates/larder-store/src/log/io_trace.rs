@@ -18,7 +18,7 @@ pub enum IoEvent {
     Truncate(String, u64),
     /// fdatasync(2) of the file returned.
     Sync(String),
-    /// The entries of the folder were synced.
+    /// The folder's entries were synced.
     SyncFolder(String),
     /// The first name was renamed to the second.
     Rename(String, String),

@@ -186,7 +186,7 @@ fn drafts_do_not_survive_a_restart() {
     }])
     .expect("the change is committed");
     let (reopened, _) = f.reopen();
-    assert!(!reopened.lookup(ROOT, &name("kept")).expect("the file is published").draft);
+    assert!(!reopened.lookup(ROOT, &name("kept")).expect("the lookup succeeds").draft);
     assert_eq!(
         reopened.lookup(ROOT, &name("lost")).expect_err("the name is gone").kind(),
         ErrorKind::NotFound

@@ -326,7 +326,7 @@ impl Recovery {
         self.conflicts.push(Conflict {
             theirs: NodeId::ROOT,
             ours,
-            over: ConflictSubject::Name,
+            subject: ConflictSubject::Name,
             at,
             old: old_path,
         });

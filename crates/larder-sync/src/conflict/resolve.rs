@@ -125,8 +125,8 @@ impl Mirror {
         let redirected = redirected.into_iter().collect();
         let merged = merged.into_iter().collect();
         let records = match conflict {
-            Some((theirs, ours, over)) => {
-                self.record_conflict_ops(&Conflict { theirs, ours, over, at: options.at, old: None })?
+            Some((theirs, ours, subject)) => {
+                self.record_conflict_ops(&Conflict { theirs, ours, subject, at: options.at, old: None })?
             }
             None => Vec::new(),
         };

@@ -50,12 +50,12 @@ impl ComparedFile<'_> {
             _ => Err(Error::conflict("it changed while it was being read")),
         };
         check_unchanged()?;
-        let mut manifest_root = ManifestBuilder::default();
+        let mut builder = ManifestBuilder::default();
         known_chunks.chunk_file(&file, self.change_token.size_bytes, io_error, |id, body| {
-            manifest_root.push(id, body.len() as u64, &mut keep)?;
+            builder.push(id, body.len() as u64, &mut keep)?;
             if id.is_hole() { Ok(()) } else { keep(id, body) }
         })?;
-        let manifest_root = manifest_root.finish(keep)?;
+        let manifest_root = builder.finish(keep)?;
         check_unchanged().map(|()| manifest_root)
     }
 }
@@ -101,9 +101,10 @@ impl<'a> ChunkBatch<'a> {
         remote: Option<&Item>,
     ) -> Result<ManifestRoot> {
         let known = known_chunks(self.origin, remote)?;
-        // Only large files get requests of their own, while small files share requests with other files. Even
-        // the chunks of the server's version have to be checked, because they may be hosted on another device
-        // rather than stored on the server.
+        // For a large file, it is worth making extra requests up front, to check the quota and whether the
+        // server has the chunks of its own version. It may not have them, because they can be hosted on
+        // another device. Small files skip both checks, and their chunks are checked with the rest of the
+        // batch.
         let is_large = file.change_token.size_bytes > MAX_UPLOAD_BYTES as u64;
         if is_large {
             self.check_quota(file, remote)?;

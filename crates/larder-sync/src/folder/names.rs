@@ -81,7 +81,7 @@ impl Round<'_> {
 
     fn set_alias(&self, path: &[u8], alias: Option<Vec<u8>>) -> Result<()> {
         let is_unchanged = self.root.aliases.read().get(path) == alias.as_ref();
-        if is_unchanged { Ok(()) } else { self.record(vec![JournalRecord::SecondName(path.to_vec(), alias)]) }
+        if is_unchanged { Ok(()) } else { self.record(vec![JournalRecord::Alias(path.to_vec(), alias)]) }
     }
 }
 

@@ -64,7 +64,7 @@ impl<'a> NodePaths<'a> {
         let mut node_paths: Vec<(u64, &[u8])> =
             synced.map(|(path, synced)| (synced.remote.id.number, &path[..])).collect();
         node_paths.extend(pending.iter().filter_map(|(path, side_state)| match side_state {
-            SideState::Is(item) => Some((item.id.number, &path[..])),
+            SideState::Present(item) => Some((item.id.number, &path[..])),
             _ => None,
         }));
         node_paths.push((folder.0, &b""[..]));
@@ -100,7 +100,7 @@ impl RemoteTree<'_> {
         let Some(cursor) = cursor else { return self.list_all() };
         let mut state = RemoteState { cursor: cursor.clone(), ..RemoteState::default() };
         for (path, side_state) in pending {
-            let item = if let SideState::Is(item) = side_state { Some(item.clone()) } else { None };
+            let item = if let SideState::Present(item) = side_state { Some(item.clone()) } else { None };
             self.record_item(path, item, &mut state.changes);
         }
         let feed = self.origin.changes(cursor, PAGE_SIZE)?;
@@ -235,7 +235,7 @@ impl RemoteTree<'_> {
     /// Returns the id of the item that was at `path` as of the journal's position.
     fn known_id(&self, path: &[u8]) -> Option<ItemId> {
         match self.journal.position().unsynced_changes.get(path) {
-            Some(SideState::Is(item)) => Some(item.id),
+            Some(SideState::Present(item)) => Some(item.id),
             Some(_) => None,
             None => self.journal.synced(path).map(|common_state| common_state.remote.id),
         }
@@ -307,7 +307,7 @@ impl RemoteTree<'_> {
         let side_state = match (item, base) {
             (Some(item), Some(base)) if item == *base => SideState::Same,
             (Some(item), None) if self.filter.excludes(path, item.content.is_folder()) => SideState::Same,
-            (Some(item), _) => SideState::Is(item),
+            (Some(item), _) => SideState::Present(item),
             (None, Some(_)) => SideState::Gone,
             (None, None) => SideState::Same,
         };

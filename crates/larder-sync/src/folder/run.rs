@@ -272,9 +272,8 @@ impl FolderSync {
         })?;
         let scan = local.into_inner();
         scan.await_tick(self.now());
-        journal.commit(
-            scan.freed_aliases.into_iter().map(|path| JournalRecord::SecondName(path, None)).collect(),
-        )?;
+        journal
+            .commit(scan.freed_aliases.into_iter().map(|path| JournalRecord::Alias(path, None)).collect())?;
         tracker.set_busy(scan.busy_files);
         for (path, error) in scan.unreadable {
             tracker.record_failure(&path, error)?;
@@ -357,7 +356,9 @@ impl FolderSync {
         for (path, manifest_root) in parallel_map(files_to_read(rows), read)? {
             let Some(row) = rows.get_mut(&path) else { continue };
             match (manifest_root, &mut row.local) {
-                (Ok(manifest_root), SideState::Is(item)) => item.content = ItemContent::File(manifest_root),
+                (Ok(manifest_root), SideState::Present(item)) => {
+                    item.content = ItemContent::File(manifest_root)
+                }
                 (Ok(_), _) => {}
                 (Err(error), local) => {
                     *local = SideState::Unknown;

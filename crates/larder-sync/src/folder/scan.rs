@@ -94,7 +94,7 @@ impl Scanner<'_> {
             // deleted in that case.
             SideState::Gone if self.sync_deletions => Some(CrossFolderChange::Gone(path.clone())),
             // The file has also changed in the folders of its other hard links.
-            SideState::Is(item) if item.has_hard_links => Some(CrossFolderChange::Linked(path.clone())),
+            SideState::Present(item) if item.has_hard_links => Some(CrossFolderChange::Linked(path.clone())),
             _ => None,
         });
         cross_folder.collect()
@@ -276,7 +276,7 @@ impl Scanner<'_> {
                 if was_folder && !is_folder {
                     self.record_gone_below(&path(), scan);
                 }
-                scan.changes.push((path(), SideState::Is(item), stat.change_token));
+                scan.changes.push((path(), SideState::Present(item), stat.change_token));
             }
             // Sockets, devices and FIFOs are not synced.
             Ok(None) => {}

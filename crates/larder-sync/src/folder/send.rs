@@ -25,7 +25,7 @@ impl Round<'_> {
         paths.sort_by_key(|path| self.rows[path].remote_item().is_none());
         let mut linked = HashSet::new();
         paths.retain(|path| match &self.rows[path].local {
-            SideState::Is(item) if item.has_hard_links && item.id.number != 0 => {
+            SideState::Present(item) if item.has_hard_links && item.id.number != 0 => {
                 self.synced_hard_link(path).is_some() || linked.insert(item.id)
             }
             _ => true,
@@ -87,7 +87,9 @@ impl Round<'_> {
             self.tracker.record_copy(Side::Remote);
             return Ok(());
         };
-        if matches!(&row.local, SideState::Is(item) if item.has_hard_links) && row.remote_item().is_none() {
+        if matches!(&row.local, SideState::Present(item) if item.has_hard_links)
+            && row.remote_item().is_none()
+        {
             // Other hard links were waiting for this file.
             self.tracker.request_another_round();
         }
@@ -102,7 +104,7 @@ impl Round<'_> {
         chunks: &mut ChunkBatch<'_>,
     ) -> Result<Option<(Vec<OutboxStep>, CommonState)>> {
         let row = &self.rows[path];
-        let SideState::Is(local) = &row.local else { return Ok(None) };
+        let SideState::Present(local) = &row.local else { return Ok(None) };
         let Some(folder) = self.remote_folder(parent(path), &HashMap::new()) else { return Ok(None) };
         let at = (folder, node_name(path)?);
         let mut local = Item { attributes: row.wanted_attributes(Side::Remote), ..local.clone() };
@@ -158,7 +160,7 @@ impl Round<'_> {
         let is_same_linked_file = |item: &Item| {
             item.has_hard_links && row.base.as_ref().is_some_and(|base| base.local.id == item.id)
         };
-        is_linked && !matches!(&row.local, SideState::Is(item) if is_same_linked_file(item))
+        is_linked && !matches!(&row.local, SideState::Present(item) if is_same_linked_file(item))
     }
 
     /// Returns the resulting node id and the steps that replace the server's item with the local one. If
@@ -215,7 +217,7 @@ impl Round<'_> {
     /// sync.
     fn synced_hard_link(&self, path: &[u8]) -> Option<Item> {
         let row = &self.rows[path];
-        let SideState::Is(Item { id, has_hard_links: true, .. }) = &row.local else { return None };
+        let SideState::Present(Item { id, has_hard_links: true, .. }) = &row.local else { return None };
         let mut journal = self.journal.lock();
         let (_, link) = journal.find_hard_link(*id, path, |link| link.local == row.change_token)?;
         Some(link.remote.clone())

@@ -60,7 +60,7 @@ fn counterpart(row: &Row) -> Option<&Item> {
     let remote = row.remote_item()?;
     let Some(base) = &row.base else { return Some(remote) };
     let has_different_item =
-        |side: Side| matches!(row.state(side), SideState::Is(item) if item.id != base.id(side));
+        |side: Side| matches!(row.state(side), SideState::Present(item) if item.id != base.id(side));
     (!Side::BOTH.into_iter().any(has_different_item)).then_some(remote)
 }
 

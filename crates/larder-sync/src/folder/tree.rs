@@ -175,17 +175,17 @@ impl LocalTree {
         let io_error = |e| LocalRoot::io_error(path, e);
         let file = self.open_file(path)?;
         let change_token = EntryStat::read(&file).map_err(io_error)?.change_token;
-        let mut manifest_root = ManifestBuilder::default();
+        let mut builder = ManifestBuilder::default();
         let mut hasher = blake3::Hasher::new();
         let chunked = known.chunk_file(&file, change_token.size_bytes, io_error, |id, body| {
             hasher.update(body);
-            manifest_root.push(id, body.len() as u64, &mut keep)
+            builder.push(id, body.len() as u64, &mut keep)
         });
         if chunked.as_ref().is_err_and(|error| error.kind() == larder_core::ErrorKind::Conflict) {
             return Ok(None);
         }
         chunked?;
-        let manifest_root = manifest_root.finish(keep)?;
+        let manifest_root = builder.finish(keep)?;
         let hash = ChunkId(*hasher.finalize().as_bytes());
         let is_same = EntryStat::read(&file).map_err(io_error)?.change_token == change_token;
         Ok(is_same.then_some(ChunkedFile { manifest_root, hash, change_token }))

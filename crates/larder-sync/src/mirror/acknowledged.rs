@@ -79,7 +79,7 @@ mod tests {
     fn mirror_with(acknowledged: Cursor) -> Mirror {
         let catalog = KvCatalog::open(MemoryKv::default(), Timestamp(1), (0, 0)).expect("the catalog opens");
         let mirror = Mirror::open(Arc::new(catalog), Server::new(), || Timestamp(1), 1);
-        let mirror = mirror.expect("the server responds");
+        let mirror = mirror.expect("the mirror opens");
         let recorded = mirror.store.edit(Timestamp(1), Durability::Process, |txn| {
             txn.apply(acknowledged_record(Some(&acknowledged)))
         });

@@ -53,7 +53,7 @@ fn open_mirror(kv: impl Kv + 'static, server: &Arc<Server>) -> (Mirror, Arc<KvCa
     let store = Arc::new(KvCatalog::open(kv, Timestamp(1), (7, 7)).expect("the catalog opens"));
     let session = NEXT_SESSION.fetch_add(1, Ordering::Relaxed);
     let mirror = Mirror::open(store.clone(), server.clone(), || Timestamp(1), session);
-    (mirror.expect("the server responds"), store)
+    (mirror.expect("the mirror opens"), store)
 }
 
 /// Commits operations the way the drive on top of a mirror does.

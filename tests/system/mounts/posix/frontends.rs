@@ -36,7 +36,7 @@ fn a_file_closed_in_the_mount_is_visible_elsewhere() {
     file.write_all(b"HALF").expect("the data is written");
     assert_eq!(mount.download("f").expect("the old version is sent"), b"half and whole");
     file.sync_all().expect("the file is synced");
-    assert_eq!(mount.download("f").expect("the file is synced"), b"HALF and whole");
+    assert_eq!(mount.download("f").expect("the file is downloaded"), b"HALF and whole");
     fs::remove_file(mount.path("f")).expect("the file is removed");
     assert_eq!(mount.download("f").expect_err("the file is removed").kind(), ErrorKind::NotFound);
 }
@@ -261,7 +261,7 @@ fn an_empty_new_file_is_visible_elsewhere() {
     let Some(mount) = TestMount::new() else { return };
     let created = rustix::fs::open(mount.path("lock"), OFlags::CREATE | OFlags::RDONLY, Mode::RUSR);
     let created = created.expect("file was created");
-    assert_eq!(mount.download("lock").expect("the file is published"), b"");
+    assert_eq!(mount.download("lock").expect("the file is downloaded"), b"");
     drop(created);
     fs::write(mount.path("log"), "lines").expect("the file is written");
     mount.wait_until_closed("log");

@@ -280,7 +280,7 @@ fn copies_of_a_constantly_replaced_file_are_never_torn() {
             for program in ["cp", "rsync", "cat"].into_iter().cycle().take(COPIES) {
                 let _ = fs::remove_file(&to);
                 copy(program);
-                let copy = fs::read(&to).expect("the file is copied");
+                let copy = fs::read(&to).expect("the copy is read");
                 assert!(versions.contains(&copy), "{program}: the {} bytes match no version", copy.len());
             }
         });

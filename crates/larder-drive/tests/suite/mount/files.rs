@@ -253,7 +253,7 @@ fn closing_changes_neither_mtime_nor_ctime() {
         world.clock.advance(1_000);
         world.mount.release(handle).expect("the handle is released");
         assert_eq!(times(id), (written, written));
-        assert_eq!(world.drive.node(id).expect("the file is published").ctime, written);
+        assert_eq!(world.drive.node(id).expect("the node exists").ctime, written);
     }
 }
 

@@ -300,7 +300,7 @@ fn paused_requests_do_not_block_pinned_files() {
     let paused = fetcher.command(FetchCommand::Pause, TransferScope::Only(ROOT));
     assert_eq!(paused.expect("the files are paused"), 1001);
     let pinned = create(catalog, "pinned", content);
-    assert_eq!(fetcher.pin(pinned).expect("the index is readable"), PinOutcome::Fetching);
+    assert_eq!(fetcher.pin(pinned).expect("the file is pinned"), PinOutcome::Fetching);
 }
 
 #[test]

@@ -242,7 +242,7 @@ fn explicit_times_set_during_a_commit_survive() {
     });
     assert_eq!(world.mount.node(id).expect("node exists").mtime, Timestamp(7));
     world.mount.release(handle).expect("the handle is released");
-    assert_eq!(world.drive.node(id).expect("the file is published").mtime, Timestamp(7));
+    assert_eq!(world.drive.node(id).expect("the node exists").mtime, Timestamp(7));
 }
 
 #[test]

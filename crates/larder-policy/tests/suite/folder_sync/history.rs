@@ -191,7 +191,7 @@ impl World {
             let base = self.base.get(path);
             let side_state = |current_item: Option<&Item>, is_same: bool| match current_item {
                 _ if is_same => SideState::Same,
-                Some(item) => SideState::Is(item.clone()),
+                Some(item) => SideState::Present(item.clone()),
                 None if base.is_some() => SideState::Gone,
                 None => SideState::Same,
             };

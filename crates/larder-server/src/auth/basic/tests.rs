@@ -139,7 +139,8 @@ fn repeating_an_old_password_does_not_exhaust_attempts() {
     let mut fixture = Fixture::new();
     let old = format!("Basic {}", STANDARD.encode("ann:an old one"));
     let old = HeaderValue::from_str(&old).expect("the header is valid");
-    let correct_header = fixture.headers.insert(header::AUTHORIZATION, old).expect("there is a password");
+    let correct_header =
+        fixture.headers.insert(header::AUTHORIZATION, old).expect("the header was already set");
     for _ in 0..100 {
         assert_eq!(fixture.authenticate(), Err(Rejection::BadCredentials));
     }

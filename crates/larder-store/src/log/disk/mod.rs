@@ -149,7 +149,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes the entries of the folder `name` durable.
+    /// Makes the directory entries in `name` durable.
     ///
     /// # Errors
     /// `Unavailable` if the folder is missing; any error from fsync(2).

@@ -33,8 +33,8 @@
 //! another segment is created and when the store is closed.
 //!
 //! A compressed META record has format 3. Older versions of Larder treat a META record in a newer format as
-//! damaged, and therefore delete nothing. They open such a log only if the superblock, which would make them
-//! refuse it, is missing.
+//! damaged, and therefore delete nothing. Normally the superblock's version stops them from opening such a
+//! log, so this matters only if the superblock is missing.
 
 use super::position::LogPosition;
 use super::superblock::Version;

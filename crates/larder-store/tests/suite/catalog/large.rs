@@ -190,7 +190,7 @@ fn purge_keeps_nodes_restored_between_its_steps() {
     f.commit(vec![Op::Undelete { node: files[1], to: (ROOT, name("b")) }]).expect("the change is committed");
     while f.purge(1) > 0 {}
     assert_eq!(files.map(|file| f.0.node(file).is_ok()), [false, true, false]);
-    assert_eq!(f.0.lookup(ROOT, &name("b")).expect("the file is restored").id, files[1]);
+    assert_eq!(f.0.lookup(ROOT, &name("b")).expect("the lookup succeeds").id, files[1]);
 }
 
 /// An index in which another project commits a change before each scan.

@@ -62,7 +62,7 @@ struct RecordingKv {
 
 impl Kv for RecordingKv {
     fn apply_for(&self, project: ProjectNumber, batch: WriteBatch) -> Result<u64> {
-        self.notified.lock().expect("no panic").push(project);
+        self.notified.lock().expect("the lock is not poisoned").push(project);
         self.kv.apply(batch)
     }
 
@@ -80,7 +80,7 @@ fn notifications_go_to_the_feed_of_their_project() {
         let commit = Commit { at, op_id: None, preconditions: Vec::new(), ops: vec![op], durability };
         catalog.commit(commit).expect("the record is changed");
     }
-    assert_eq!(*notified.lock().expect("no panic"), [ProjectNumber(7); 2]);
+    assert_eq!(*notified.lock().expect("the lock is not poisoned"), [ProjectNumber(7); 2]);
 }
 
 #[test]

@@ -96,7 +96,7 @@ fn a_deep_lock_covers_descendants(s: &Session<'_>) {
         s.apply(acquire(lock(top, "ann", deep)));
         assert_eq!(s.change("ben", &[], set_content(file, 5)), outcome);
         assert_eq!(s.change("ann", &["ann"], set_content(file, 6)), Ok(()));
-        // Both deep and shallow locks protect the entries of the folder itself.
+        // Both deep and shallow locks protect the folder's own entries.
         let new = create(s.new_id(), top, "new", NodeKind::File);
         assert_eq!(s.change("ben", &[], new), Err(ErrorKind::Locked));
         s.apply(release("ann"));

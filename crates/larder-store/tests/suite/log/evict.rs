@@ -32,14 +32,14 @@ fn evicts_least_recently_used_chunks_down_to_the_target() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     (0..200).for_each(|i| _ = put(&store, &body(i)));
-    let full_size = store.log_bytes().expect("the data is readable");
+    let full_size = store.log_bytes().expect("the length is known");
     assert_eq!(full_size, store.stats().expect("the store is readable").log_bytes);
     let lru = LruClock::default();
     // Use the oldest chunks again. The other chunks have no recorded use.
     (0..20).for_each(|i| lru.touch(&id(i)));
     assert_eq!(evict(&store, full_size, &lru, &[]).chunks, 0, "the log is small enough");
     let stats = evict(&store, full_size / 2, &lru, &[]);
-    assert!(store.log_bytes().expect("the data is readable") <= full_size / 2, "{stats:?}");
+    assert!(store.log_bytes().expect("the length is known") <= full_size / 2, "{stats:?}");
     let remaining = stored_chunks(&store);
     assert!(remaining.starts_with(&(0..20).collect::<Vec<_>>()), "{remaining:?}");
     assert!(

@@ -103,9 +103,9 @@ fn space_of_dead_compressed_metadata_is_freed() {
         apply((first..first + 20).map(|i| (key(i).into_bytes(), Some(value_for(i)))).collect());
     }
     apply((0..KEYS).filter(|i| i % 5 > 1).map(|i| (key(i).into_bytes(), None)).collect());
-    let before = store.log_bytes().expect("the data is readable");
+    let before = store.log_bytes().expect("the length is known");
     assert!(collect(&store, &[]).segments > 0);
-    assert!(store.log_bytes().expect("the data is readable") < before * 3 / 4);
+    assert!(store.log_bytes().expect("the length is known") < before * 3 / 4);
     assert!((0..KEYS).all(|i| value(&store, &key(i)) == (i % 5 < 2).then(|| value_for(i))));
 }
 

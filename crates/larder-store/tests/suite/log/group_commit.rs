@@ -51,6 +51,6 @@ fn chunks_that_are_stored_together_share_a_write() {
     let writes = trace.events()[before..].iter().filter(|event| matches!(event, IoEvent::Write(..))).count();
     assert_eq!(writes, 1);
     for (id, body) in &chunks {
-        assert_eq!(store.get(id).expect("the chunk is stored"), body);
+        assert_eq!(store.get(id).expect("the chunk is readable"), body);
     }
 }

@@ -75,7 +75,7 @@ fn collect(store: &LogStore) -> u64 {
 /// Creates a store and deletes all of its chunks. Returns the segment list from before the deletion.
 fn create_and_collect(folder: &Path) -> Vec<u8> {
     create_store(folder);
-    let old_list = fs::read(folder.join(LIST)).expect("there is a list");
+    let old_list = fs::read(folder.join(LIST)).expect("the segment list is read");
     let store = start(folder);
     assert!(collect(&store) > 0);
     store.close().expect("the store is closed");

@@ -114,7 +114,7 @@ fn longest_records_survive_a_kill_and_longer_ones_are_rejected() {
     let store = LogStore::open(&first, MANUAL_CHECKPOINTS, &log_deps()).expect("the store opens");
     set(&store, "xlong", Some(&noise(1, MAX_VALUE_BYTES)));
     let id = put(&store, &noise(2, MAX_PAYLOAD_BYTES));
-    let log_bytes = store.log_bytes().expect("the data is readable");
+    let log_bytes = store.log_bytes().expect("the length is known");
     // Zeros must be rejected too, even though they would compress to almost nothing.
     let zeros = vec![0; MAX_VALUE_BYTES + 1];
     for (key_len, value) in [(5, noise(3, MAX_VALUE_BYTES + 1)), (5, zeros), (1 << 16, vec![1])] {
@@ -126,7 +126,7 @@ fn longest_records_survive_a_kill_and_longer_ones_are_rejected() {
     let rejected =
         store.put(&store.lease(), &ChunkId::from_body(&body), &body).expect_err("the value is too long");
     assert_eq!(rejected.kind(), ErrorKind::Invalid, "{rejected}");
-    assert_eq!(store.log_bytes().expect("the data is readable"), log_bytes, "nothing was written");
+    assert_eq!(store.log_bytes().expect("the length is known"), log_bytes, "nothing was written");
     set(&store, "nkey", Some(b"value"));
     set(&store, "xzero", Some(&vec![0; MAX_VALUE_BYTES]));
     copy_dir(&first, &second);

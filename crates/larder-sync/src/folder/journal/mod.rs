@@ -41,7 +41,7 @@ const RECORDS_PER_TRANSACTION: usize = 1000;
 
 /// The last common state of a synced folder and its server, and the file that stores it.
 pub(super) struct Journal {
-    folder: PathBuf,
+    data_dir: PathBuf,
     file: File,
     length: u64,
     /// The number of records in the file.
@@ -63,33 +63,33 @@ pub(super) struct Journal {
     _lock: File,
 }
 
-/// Returns true if a process is syncing the local folder whose data directory is `folder`.
-pub fn is_syncing(folder: &Path) -> bool {
-    let lock = File::open(folder.join(LOCK_FILE));
+/// Returns true if a process is syncing the local folder whose data directory is `data_dir`.
+pub fn is_syncing(data_dir: &Path) -> bool {
+    let lock = File::open(data_dir.join(LOCK_FILE));
     lock.is_ok_and(|lock| flock(&lock, FlockOperation::NonBlockingLockShared).is_err())
 }
 
 impl Journal {
-    /// Opens the journal in `folder`, creating the folder and the journal if necessary.
+    /// Opens the journal in `data_dir`, creating the directory and the journal if necessary.
     ///
     /// # Errors
     /// `Conflict` if another process is using the journal, or any local I/O error.
-    pub(super) fn open(folder: &Path) -> Result<Self> {
-        let io_error = |e| Error::io(folder.display().to_string(), e);
-        let created = Disk::new(folder.to_owned(), None).create_root();
-        created.map_err(|error| error.context(folder.display()))?;
+    pub(super) fn open(data_dir: &Path) -> Result<Self> {
+        let io_error = |e| Error::io(data_dir.display().to_string(), e);
+        let created = Disk::new(data_dir.to_owned(), None).create_root();
+        created.map_err(|error| error.context(data_dir.display()))?;
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let lock = options.open(folder.join(LOCK_FILE)).map_err(io_error)?;
+        let lock = options.open(data_dir.join(LOCK_FILE)).map_err(io_error)?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive)
             .map_err(|_| Error::conflict("another `larder sync` is syncing this folder"))?;
-        let bytes = match std::fs::read(folder.join(JOURNAL_FILE)) {
+        let bytes = match std::fs::read(data_dir.join(JOURNAL_FILE)) {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => Vec::new(),
             read => read.map_err(io_error)?,
         };
         let mut journal = Self {
-            folder: folder.to_owned(),
-            file: options.open(folder.join(JOURNAL_FILE)).map_err(io_error)?,
+            data_dir: data_dir.to_owned(),
+            file: options.open(data_dir.join(JOURNAL_FILE)).map_err(io_error)?,
             length: 0,
             record_count: 0,
             position_bytes: 0,
@@ -104,8 +104,8 @@ impl Journal {
             _lock: lock,
         };
         let mut rest = &bytes[..];
-        while let Some((record_count, tail)) = decode_transaction(rest) {
-            journal.apply_transaction(record_count, (rest.len() - tail.len()) as u64);
+        while let Some((records, tail)) = decode_transaction(rest) {
+            journal.apply_transaction(records, (rest.len() - tail.len()) as u64);
             rest = tail;
         }
         if !rest.is_empty() {
@@ -121,29 +121,29 @@ impl Journal {
     ///
     /// # Errors
     /// `NoSpace` or another I/O error. The transaction is not applied if writing it fails.
-    pub(super) fn commit(&mut self, record_count: Vec<JournalRecord>) -> Result<()> {
-        if record_count.is_empty() {
+    pub(super) fn commit(&mut self, records: Vec<JournalRecord>) -> Result<()> {
+        if records.is_empty() {
             return Ok(());
         }
-        let bytes = encode_transaction(&record_count);
+        let bytes = encode_transaction(&records);
         let written = self.file.write_all_at(&bytes, self.length).and_then(|()| self.file.sync_data());
         // If the write fails partway, the next transaction overwrites the partial data.
         written.map_err(|e| Error::io("the folder sync journal", e))?;
         let is_change =
             |record: &JournalRecord| !matches!(record, JournalRecord::Begun(..) | JournalRecord::Ended(_));
-        self.commit_count += u64::from(record_count.iter().any(is_change));
-        self.apply_transaction(record_count, bytes.len() as u64);
+        self.commit_count += u64::from(records.iter().any(is_change));
+        self.apply_transaction(records, bytes.len() as u64);
         self.compact_if_stale()
     }
 
     /// Applies the next transaction of the file.
-    fn apply_transaction(&mut self, record_count: Vec<JournalRecord>, bytes: u64) {
+    fn apply_transaction(&mut self, records: Vec<JournalRecord>, bytes: u64) {
         self.length += bytes;
-        self.record_count += record_count.len();
-        if record_count.iter().any(|record| matches!(record, JournalRecord::FeedPosition(_))) {
+        self.record_count += records.len();
+        if records.iter().any(|record| matches!(record, JournalRecord::FeedPosition(_))) {
             self.position_bytes += bytes;
         }
-        record_count.into_iter().for_each(|record| self.apply(record));
+        records.into_iter().for_each(|record| self.apply(record));
     }
 
     /// Compacts the file if most of it is stale.
@@ -168,37 +168,37 @@ impl Journal {
                     self.position
                         .unsynced_changes
                         .entry(path)
-                        .or_insert_with(|| SideState::Is(common_state.into_remote()));
+                        .or_insert_with(|| SideState::Present(common_state.into_remote()));
                 }
                 self.by_id = None;
             }
             JournalRecord::Moved { from, to } => {
                 rename(&mut self.synced, &from, &to);
-                self.rename_pending(&from, &to);
+                self.rename_unsynced_changes(&from, &to);
                 self.aliases.write().rename(&from, &to);
                 self.by_id = None;
             }
             JournalRecord::Pair(pair) => self.pair = pair,
             JournalRecord::FeedPosition(position) => self.position = position,
             JournalRecord::Blocks(_) => {}
-            JournalRecord::SecondName(path, name) => self.aliases.write().set(path, name),
+            JournalRecord::Alias(path, name) => self.aliases.write().set(path, name),
             JournalRecord::Times(node, times) => self.set_times(node, times),
             JournalRecord::Begun(path, step) => drop(self.pending_steps.insert(path, step)),
             JournalRecord::Ended(path) => drop(self.pending_steps.remove(&path)),
         }
     }
 
-    /// Applies a rename to the pending server-side differences.
-    fn rename_pending(&mut self, from: &[u8], to: &[u8]) {
-        let pending = &mut self.position.unsynced_changes;
-        if pending.get(from) != Some(&SideState::Gone) {
-            return rename(pending, from, to);
+    /// Applies a rename to the server-side changes that have not been synced yet.
+    fn rename_unsynced_changes(&mut self, from: &[u8], to: &[u8]) {
+        let changes = &mut self.position.unsynced_changes;
+        if changes.get(from) != Some(&SideState::Gone) {
+            return rename(changes, from, to);
         }
         // The server already had the item at its new path. Descendants that are not listed there were
         // deleted.
-        remove_subtree(pending, from);
+        remove_subtree(changes, from);
         for path in self.synced.range(below(to)).map(|(path, _)| &path[..]).chain([to]) {
-            pending.entry(path.to_vec()).or_insert(SideState::Gone);
+            changes.entry(path.to_vec()).or_insert(SideState::Gone);
         }
     }
 
@@ -215,29 +215,28 @@ impl Journal {
 
     /// Rewrites the file without stale records.
     fn rewrite(&mut self) -> Result<()> {
-        let mut record_count =
+        let mut records =
             vec![JournalRecord::Pair(self.pair.clone()), JournalRecord::FeedPosition(self.position.clone())];
-        record_count.extend(
+        records.extend(
             self.synced.iter().map(|(path, synced)| JournalRecord::Synced(path.clone(), synced.clone())),
         );
         let aliases = self.aliases.read();
         let alias_entries = aliases.iter();
-        record_count.extend(
-            alias_entries.map(|(path, name)| JournalRecord::SecondName(path.clone(), Some(name.clone()))),
-        );
+        records
+            .extend(alias_entries.map(|(path, name)| JournalRecord::Alias(path.clone(), Some(name.clone()))));
         drop(aliases);
         // This includes the times of folders that do not exist yet.
-        record_count.extend(self.times.iter().map(|(node, times)| JournalRecord::Times(*node, *times)));
-        record_count.extend(
+        records.extend(self.times.iter().map(|(node, times)| JournalRecord::Times(*node, *times)));
+        records.extend(
             self.pending_steps.iter().map(|(path, step)| JournalRecord::Begun(path.clone(), step.clone())),
         );
         let bytes =
-            record_count.chunks(RECORDS_PER_TRANSACTION).map(encode_transaction).collect::<Vec<_>>().concat();
-        Disk::new(self.folder.clone(), None).replace(JOURNAL_FILE, &bytes)?;
-        let file = OpenOptions::new().read(true).write(true).open(self.folder.join(JOURNAL_FILE));
-        self.file = file.map_err(|e| Error::io(self.folder.display().to_string(), e))?;
+            records.chunks(RECORDS_PER_TRANSACTION).map(encode_transaction).collect::<Vec<_>>().concat();
+        Disk::new(self.data_dir.clone(), None).replace(JOURNAL_FILE, &bytes)?;
+        let file = OpenOptions::new().read(true).write(true).open(self.data_dir.join(JOURNAL_FILE));
+        self.file = file.map_err(|e| Error::io(self.data_dir.display().to_string(), e))?;
         self.length = bytes.len() as u64;
-        self.record_count = record_count.len();
+        self.record_count = records.len();
         self.position_bytes = 0;
         Ok(())
     }
@@ -326,9 +325,9 @@ mod tests {
 
     #[test]
     fn torn_transaction_is_never_applied() {
-        let folder = tempfile::tempdir().expect("the temporary folder is created");
-        let open = || Journal::open(folder.path()).expect("the journal opens");
-        let file = folder.path().join(JOURNAL_FILE);
+        let data_dir = tempfile::tempdir().expect("the temporary folder is created");
+        let open = || Journal::open(data_dir.path()).expect("the journal opens");
+        let file = data_dir.path().join(JOURNAL_FILE);
         let mut journal = open();
         journal.commit(vec![synced("a")]).expect("the change is committed");
         let first = std::fs::read(&file).expect("the file is read").len();
@@ -359,8 +358,8 @@ mod tests {
 
     #[test]
     fn a_transaction_on_a_full_disk_changes_nothing() {
-        let folder = tempfile::tempdir().expect("the temporary folder is created");
-        let mut journal = Journal::open(folder.path()).expect("the journal opens");
+        let data_dir = tempfile::tempdir().expect("the temporary folder is created");
+        let mut journal = Journal::open(data_dir.path()).expect("the journal opens");
         // Every write to it fails with ENOSPC. Source: full(4).
         let full = File::options().write(true).open("/dev/full").expect("the device opens");
         let file = std::mem::replace(&mut journal.file, full);
@@ -370,25 +369,25 @@ mod tests {
         journal.commit(vec![synced("b")]).expect("the change is committed");
         assert_eq!(paths(&journal), ["b"]);
         drop(journal);
-        assert_eq!(paths(&Journal::open(folder.path()).expect("the journal opens")), ["b"]);
+        assert_eq!(paths(&Journal::open(data_dir.path()).expect("the journal opens")), ["b"]);
     }
 
     #[test]
     fn a_renamed_folder_keeps_its_entries() {
-        let folder = tempfile::tempdir().expect("the temporary folder is created");
-        let mut journal = Journal::open(folder.path()).expect("the journal opens");
+        let data_dir = tempfile::tempdir().expect("the temporary folder is created");
+        let mut journal = Journal::open(data_dir.path()).expect("the journal opens");
         journal.reset(Pair::default()).expect("the journal is written");
         journal
             .commit(["a", "a!", "a/b", "a/b/c", "a/d"].map(synced).into())
             .expect("the change is committed");
         let entries: Vec<&[u8]> = journal.entries(b"a").into_iter().map(|(name, _)| name).collect();
         assert_eq!(entries, [b"b", b"d"]);
-        let named = JournalRecord::SecondName("a/b".into(), Some("B".into()));
+        let named = JournalRecord::Alias("a/b".into(), Some("B".into()));
         let moved = JournalRecord::Moved { from: "a".into(), to: "x/y".into() };
         journal.commit(vec![named, synced("x"), moved]).expect("the change is committed");
         drop(journal);
         for _ in 0..2 {
-            let mut journal = Journal::open(folder.path()).expect("the journal opens");
+            let mut journal = Journal::open(data_dir.path()).expect("the journal opens");
             assert_eq!(paths(&journal), ["a!", "x", "x/y", "x/y/b", "x/y/b/c", "x/y/d"]);
             assert_eq!(&*journal.aliases().read().disk_path(b"x/y/b/c"), b"x/y/B/c");
             // The second iteration reads the compacted file.

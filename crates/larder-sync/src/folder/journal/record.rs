@@ -27,7 +27,7 @@ pub(crate) enum JournalRecord {
     /// Ids reserved by older releases. No longer used.
     Blocks(Vec<u8>),
     /// The on-disk alias for the last component of a path, or `None` if the real name is in use again.
-    SecondName(TreePath, Option<Vec<u8>>),
+    Alias(TreePath, Option<Vec<u8>>),
     /// The times of a folder, keyed by the server's node id so that they survive renames.
     Times(NodeId, FolderTimeRecord),
     /// An intent record for a step that is about to start, keyed by path. If the run is interrupted, the next

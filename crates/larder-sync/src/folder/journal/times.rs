@@ -40,7 +40,7 @@ impl Journal {
         }
         let synced = self.synced.values().map(|synced| &synced.remote);
         let pending = self.position.unsynced_changes.values().filter_map(|state| match state {
-            SideState::Is(item) => Some(item),
+            SideState::Present(item) => Some(item),
             _ => None,
         });
         let present = synced.chain(pending).filter(|item| item.content.is_folder());
@@ -104,7 +104,7 @@ mod tests {
             (1..4).map(|node| JournalRecord::Times(NodeId(node), late(5))).collect();
         records.push(JournalRecord::Synced("a".into(), synced(1)));
         journal.commit(records).expect("the change is committed");
-        journal.position.unsynced_changes.insert("new".into(), SideState::Is(item(2)));
+        journal.position.unsynced_changes.insert("new".into(), SideState::Present(item(2)));
         let found: Vec<NodeId> =
             journal.pending_folder_times().into_iter().map(|folder| folder.node).collect();
         assert_eq!(found, [NodeId(1)]);

@@ -235,7 +235,7 @@ impl Round<'_> {
             let row = &self.rows[path];
             let is_kept = |item: &Item| item.id == base.id(side) && item.content == base.remote.content;
             // The item is still there, and only its attributes differ.
-            if matches!(row.state(side), SideState::Is(item) if is_kept(item)) {
+            if matches!(row.state(side), SideState::Present(item) if is_kept(item)) {
                 continue;
             }
             let mut gone = base.clone().mark_gone(side);

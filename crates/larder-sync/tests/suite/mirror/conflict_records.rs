@@ -26,7 +26,7 @@ fn conflicts_are_listed_while_both_sides_exist() {
     assert!(two.push(1), "the first entry is rejected");
     let conflicts = two.mirror.conflicts().expect("records are readable");
     let [conflict] = &conflicts[..] else { panic!("expected one conflict") };
-    assert_eq!((conflict.theirs, conflict.over), (file, ConflictSubject::Content));
+    assert_eq!((conflict.theirs, conflict.subject), (file, ConflictSubject::Content));
     // The conflict copy immediately has the latest local content.
     let copy = two.mirror.node(conflict.ours).expect("the node exists");
     assert_eq!((copy.size_bytes(), copy.mtime), (4, Timestamp(7)));
