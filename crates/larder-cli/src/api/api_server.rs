@@ -381,8 +381,8 @@ impl ApiServer {
     ///
     /// # Errors
     /// Same as [`ApiServer::resolve_project`].
-    pub fn project_api_path(&self, project_api_path: &str) -> Result<String> {
-        Ok(format!("/api/projects/{}", encoded(&self.resolve_project(project_api_path)?)))
+    pub fn project_api_path(&self, project: &str) -> Result<String> {
+        Ok(format!("/api/projects/{}", encoded(&self.resolve_project(project)?)))
     }
 
     /// Resolves `project` to a name or ID that the server recognizes. An admin can also refer to other users'

@@ -9,7 +9,7 @@ use larder_core::{Result, existing};
 use larder_daemon::control::limits::LimitsResponse;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_policy::NetworkMode;
-use larder_server::bandwidth::accounts::LimitedAccount;
+use larder_server::bandwidth::accounts::LimitTarget;
 use larder_server::bandwidth::limit_table::LimitTexts;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -71,7 +71,7 @@ impl LimitArgs {
             None => context.sources(network_mode.is_some())?,
         };
         let is_plain = self.has_no_arguments();
-        let account = self.user.map(LimitedAccount::User).or(self.device.map(LimitedAccount::Device));
+        let account = self.user.map(LimitTarget::User).or(self.device.map(LimitTarget::Device));
         let limits = LimitTexts {
             down: self.down,
             up: self.up,

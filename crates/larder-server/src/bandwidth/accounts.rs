@@ -22,9 +22,6 @@ pub enum LimitTarget {
     Fetch(u64),
 }
 
-/// The former name of [`LimitTarget`], which `larder-cli` still uses.
-pub type LimitedAccount = LimitTarget;
-
 /// The limits of an account in both directions.
 pub struct LimitPair {
     /// For bytes that clients send.
