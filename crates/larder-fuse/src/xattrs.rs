@@ -236,8 +236,8 @@ impl View {
             (b"versions", Some(_)) => {
                 let mut count = 0_usize;
                 for old in versions(self.drive.catalog(), node.id) {
-                    // A permanently deleted version leaves only its timestamp behind, so do not count it.
-                    count += usize::from(!old?.is_expired());
+                    // Empty content is not listed as a version, and a permanently deleted version is empty.
+                    count += usize::from(old?.node.size_bytes() > 0);
                 }
                 count.to_string()
             }

@@ -13,16 +13,41 @@ pub struct Author {
     pub device: Option<String>,
 }
 
-/// A callback that receives the folder and time of a change.
-pub type PastChangeVisitor<'a> = dyn FnMut(NodeId, Timestamp) -> Result<()> + 'a;
+/// One change in the history. A rename is two changes with the same time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PastChange {
+    /// The time of the commit.
+    pub at: Timestamp,
+    /// The node that changed.
+    pub node: NodeId,
+    /// The folder of the name that the node gained or lost, or else a folder that the node has been in.
+    pub folder: NodeId,
+    /// What happened to the node.
+    pub kind: PastChangeKind,
+}
+
+/// The kinds of [`PastChange`], in the order in which they apply to a node within one commit.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PastChangeKind {
+    /// The node was created.
+    Created,
+    /// The node gained this name by a move, a hard link or a restore.
+    Linked(Name),
+    /// The file's content was replaced.
+    Replaced,
+    /// The node lost this name by a move or a deletion.
+    Unlinked(Name),
+}
+
+/// A callback that receives the changes in the history.
+pub type PastChangeVisitor<'a> = dyn FnMut(PastChange) -> Result<()> + 'a;
 
 /// A previous version of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OldVersion {
     /// The node in that version.
     pub node: Node,
-    /// The time at which this content was replaced, or at which the file lost a name while it had this
-    /// content. Empty content is recorded only in the second case.
+    /// The time at which this content was replaced.
     pub ended_at: Timestamp,
 }
 
@@ -53,7 +78,8 @@ pub struct Deleted {
     pub had_other_links: bool,
 }
 
-/// A name that a node was moved away from. Deleted names are recorded as [`Deleted`] instead.
+/// A name that a node was moved away from, or under which it was deleted before it was restored. Names that
+/// can still be restored are recorded as [`Deleted`] instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerName {
     /// The folder the name was in.
@@ -62,7 +88,7 @@ pub struct FormerName {
     pub name: Name,
     /// The node that had the name. It may be somewhere else now, or deleted.
     pub node: NodeId,
-    /// When the node was moved away from the name.
+    /// When the node lost the name.
     pub moved_at: Timestamp,
 }
 
@@ -75,7 +101,7 @@ pub struct Arrival {
     /// The time, by the clock of this catalog.
     pub at: Timestamp,
     /// The node's last version before it got the name. All recorded contents up to this version had been
-    /// superseded by then.
+    /// superseded by then. 0 means that the node was created at this time, whatever its `btime` says.
     pub version: u64,
 }
 
@@ -123,17 +149,12 @@ pub trait CatalogHistory {
 
     /// Returns the first name after `after` that was ever removed from a folder, even if the node later got
     /// the name back.
-    ///
-    /// # Errors
-    /// `Unsupported` on a device's mirror.
-    fn next_removed_name(&self, _folder: NodeId, _after: Option<&Name>) -> Result<Option<Name>> {
-        Err(Error::unsupported("only a server can list removed names"))
-    }
+    fn next_removed_name(&self, folder: NodeId, after: Option<&Name>) -> Result<Option<Name>>;
 
     /// Calls `visit` for each change in the history since `since`, in no particular order.
     ///
     /// # Errors
-    /// Same as [`CatalogHistory::next_removed_name`], and any error that `visit` returns.
+    /// `Unsupported` on a device's mirror, and any error that `visit` returns.
     fn for_each_past_change(&self, _since: Timestamp, _visit: &mut PastChangeVisitor<'_>) -> Result<()> {
         Err(Error::unsupported("only a server can list past changes"))
     }

@@ -21,7 +21,10 @@ mod versioned_records;
 pub use change::{CatalogChange, CatalogFeed, Committed};
 pub use commit::{Commit, Durability, Expect, MAX_OPS, NewNode, Op};
 pub use entry_ops::{entries_to_ops, step_to_ops};
-pub use history::{Arrival, Author, CatalogHistory, Deleted, FormerName, OldVersion, PastChangeVisitor};
+pub use history::{
+    Arrival, Author, CatalogHistory, Deleted, FormerName, OldVersion, PastChange, PastChangeKind,
+    PastChangeVisitor,
+};
 pub use hosted::{HostDevice, HostedContent, MAX_HOSTS};
 pub use larder_core::{
     Attrs, Cursor, Location, MAX_CLOCK_SKEW_NS, MAX_CREATE_XATTRS_BYTES, MAX_STEPS, MAX_XATTR_BYTES,
@@ -67,7 +70,7 @@ use larder_core::{ErrorKind, Name, Node, NodeId, OpId, Result};
 /// - **The feed has no gaps.** It contains every [`CatalogChange`] in commit order. Reading from a cursor
 ///   that the feed no longer reaches is an error.
 /// - **Only a purge discards data.** Whatever a commit deletes or replaces stays in the history until
-///   [`Op::PurgeHistory`], except for drafts and empty contents.
+///   [`Op::PurgeHistory`], except for drafts.
 ///
 /// # Errors
 /// Any call can fail with the following *catalog errors*, also called index errors elsewhere:

@@ -38,10 +38,9 @@ pub mod settings {
         format!("range-of-{device}").into_bytes()
     }
 
-    /// Returns the key for one part of the list of nodes restored by the last bulk restore. The ids are 8
-    /// bytes each, big endian.
-    pub fn restored_nodes(part: u32) -> Vec<u8> {
-        format!("restored-{part}").into_bytes()
+    /// Returns the key for the period of a user's last undo or bulk restore, which lets the user revert it.
+    pub fn last_undo(user: &str) -> Vec<u8> {
+        format!("last-undo-{user}").into_bytes()
     }
 
     /// The download rate limit of the server or mount, as entered by the user.

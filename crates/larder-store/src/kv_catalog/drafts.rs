@@ -49,6 +49,7 @@ impl Txn<'_> {
         let mut node = self.node(id)?;
         let name = node.name.clone().filter(|_| node.is_folder() && !node.draft && node.nlink > 0);
         let name = name.ok_or_else(|| Error::invalid(format!("node {id} is not a folder with a name")))?;
+        self.record_former_name(node.parent, &name, &node, self.at);
         self.unlink_entry(node.parent, name, &node)?;
         self.write(keys::draft(id), Some(WAS_LINKED.to_vec()));
         node.draft = true;
@@ -61,15 +62,12 @@ impl Txn<'_> {
             return Err(Error::denied("cannot hard-link a folder"));
         }
         self.check_move_depth(&node, None, to.0, &to.1)?;
-        let was_linked = self.was_linked(node.id)?;
         self.write(keys::draft(node.id), None);
         node.draft = false;
         node.parent = to.0;
         node.name = Some(to.1.clone());
         self.save_changed(node.clone())?;
-        if !was_linked {
-            self.record_arrival(to.0, &to.1, &node);
-        }
+        self.record_arrival(to.0, &to.1, &node)?;
         self.link_entry(to.0, to.1, &node)
     }
 
@@ -89,6 +87,8 @@ impl Txn<'_> {
             // This runs at startup, possibly before the clock is set. A time in the past would make the purge
             // delete the folder too early.
             let at = self.at.max(node.ctime);
+            // The folder has been hidden, so it must not appear to have had its name until now.
+            self.record_arrival(node.parent, &name, &node)?;
             return self.mark_deleted(node.parent, name, node, at);
         }
         node.nlink = 0;

@@ -128,14 +128,11 @@ impl Txn<'_> {
         node.parent = parent;
         node.name = Some(name.clone());
         self.save_changed(node.clone())?;
-        let regained_name = if self.is_local {
-            self.undo_name_deletion(parent, &name, id)?
-        } else {
-            self.undo_link_removal(parent, &name, id)?
-        };
-        if !regained_name {
-            self.record_arrival(parent, &name, &node);
+        if self.is_local {
+            self.retire_deletions(parent, &name, &node, false)?;
         }
+        self.retire_removed_links(parent, &name, &node)?;
+        self.record_arrival(parent, &name, &node)?;
         self.link_entry(parent, name, &node)
     }
 
@@ -166,7 +163,7 @@ impl Txn<'_> {
     pub(super) fn detach(&mut self, parent: NodeId, name: Name, mut node: Node) -> Result<()> {
         self.unlink_entry(parent, name.clone(), &node)?;
         if !node.is_folder() && node.nlink > 1 {
-            self.record_removed_link(parent, &name, &node, self.at)?;
+            self.record_removed_link(parent, &name, &node, self.at);
             node.nlink -= 1;
             if node.parent == parent && node.name.as_ref() == Some(&name) {
                 // The node has another name, but only a walk of the tree would find it.
@@ -224,7 +221,7 @@ impl Txn<'_> {
             }
             self.check_replace(&node, target, &to.1, replace)?;
         }
-        self.record_former_name(from.0, &from.1, &node, self.at)?;
+        self.record_former_name(from.0, &from.1, &node, self.at);
         self.unlink_entry(from.0, from.1, &node)?;
         if let Some(target) = target {
             self.detach(to.0, to.1.clone(), target)?;
@@ -234,7 +231,7 @@ impl Txn<'_> {
         node.parent = to.0;
         node.name = Some(to.1.clone());
         self.save_changed(node.clone())?;
-        self.record_arrival(to.0, &to.1, &node);
+        self.record_arrival(to.0, &to.1, &node)?;
         self.link_entry(to.0, to.1, &node)
     }
 
@@ -276,8 +273,8 @@ impl Txn<'_> {
             self.check_not_inside(a.0, second.id)?;
             self.check_move_depth(&second, Some(b.0), a.0, &a.1)?;
         }
-        self.record_former_name(a.0, &a.1, &first, self.at)?;
-        self.record_former_name(b.0, &b.1, &second, self.at)?;
+        self.record_former_name(a.0, &a.1, &first, self.at);
+        self.record_former_name(b.0, &b.1, &second, self.at);
         self.unlink_entry(a.0, a.1.clone(), &first)?;
         self.unlink_entry(b.0, b.1.clone(), &second)?;
         // Read both nodes again, because one may be the parent of the other, in which case unlinking has
@@ -287,7 +284,7 @@ impl Txn<'_> {
             node.parent = parent;
             node.name = Some(name.clone());
             self.save_changed(node.clone())?;
-            self.record_arrival(parent, &name, node);
+            self.record_arrival(parent, &name, node)?;
             self.link_entry(parent, name, node)?;
         }
         Ok(())
@@ -306,18 +303,20 @@ impl Txn<'_> {
             return Err(Error::invalid(format!("node {id} is not a file")));
         };
         check_size(&root)?;
-        // Do not record empty versions: they have nothing to restore, and most clients create a file before
-        // writing to it. An empty version is recorded only when an empty file is renamed or loses a hard
-        // link.
-        if !node.draft && old.size_bytes > 0 && *old != root {
-            let version = OldVersion { node: node.clone(), ended_at: self.at };
+        if !node.draft && *old != root {
             let is_interim = interim.is_some_and(|interim| interim == *old);
-            let key = if is_interim { keys::interim } else { keys::version };
-            self.write(key(id, node.version), Some(keys::encode(&version)));
+            let key =
+                if is_interim { keys::interim(id, node.version) } else { keys::version(id, node.version) };
+            // A device's version numbers can repeat, and empty content must not displace content that exists
+            // nowhere else.
+            if old.size_bytes > 0 || self.read(&key)?.is_none() {
+                self.write(key, Some(keys::encode(&OldVersion { node: node.clone(), ended_at: self.at })));
+            }
         }
         if node.draft {
             node.draft = false;
             self.write(keys::draft(id), None);
+            self.record_publication(&node);
             if let Some(name) = &node.name {
                 self.report(CatalogChange::Linked { parent: node.parent, name: name.clone(), node: id });
             }

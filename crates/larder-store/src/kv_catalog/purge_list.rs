@@ -3,7 +3,7 @@
 use super::{for_each_pair, keys};
 use crate::catalog::{Arrival, Deleted, FormerName, OldVersion, Op};
 use crate::kv::Kv;
-use larder_core::{DAY_NS, Result, Timestamp};
+use larder_core::{DAY_NS, Node, Result, Timestamp};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use std::collections::VecDeque;
@@ -83,12 +83,24 @@ fn find_expired(
     collect_expired(kv, keys::DELETED, &mut deleted, |deletion: Deleted| deletion.at < before)?;
     collect_expired(kv, keys::UNLINKED, &mut versions, |deletion: Deleted| deletion.at < before)?;
     collect_expired(kv, keys::FORMER_NAMES, &mut versions, |former: FormerName| former.moved_at < before)?;
-    collect_expired(kv, keys::ARRIVALS, &mut versions, |arrival: Arrival| arrival.at < before)?;
+    collect_expired(kv, keys::ARRIVALS, &mut versions, |arrival: Arrival| {
+        arrival.at < before && !corrects_recent_btime(kv, &arrival, before)
+    })?;
     let op_id_cutoff = before.min(Timestamp(at.0.saturating_sub(OP_ID_RETENTION_NS)));
     collect_expired(kv, keys::OPERATIONS, &mut versions, |applied_at: Timestamp| applied_at < op_id_cutoff)?;
     versions.extend(expired_authors(kv, before, at)?);
     let cutoffs = Some((before, interim_before));
     Ok(PurgeList { cutoffs, limit: 0, versions, deleted: deleted.into() })
+}
+
+/// Returns true if `arrival` records the creation of a node whose `btime` a client has set to `before` or later.
+/// Without the record, the node would look new.
+fn corrects_recent_btime(kv: &dyn Kv, arrival: &Arrival, before: Timestamp) -> bool {
+    if arrival.version > 0 {
+        return false;
+    }
+    let Ok(Some(bytes)) = kv.get(&keys::node(arrival.node)) else { return false };
+    keys::decode::<Node>(&bytes).is_ok_and(|node| node.btime >= before)
 }
 
 /// Scans the keys that start with `prefix`, and adds a key to `expired_keys` if `is_expired` accepts its

@@ -121,8 +121,8 @@ fn replaced_content_is_a_version_until_the_history_is_purged() {
     }
     let sizes: Vec<u64> =
         f.0.versions(id).expect("the history is readable").iter().map(|v| v.node.size_bytes()).collect();
-    assert_eq!(sizes, [10, 20]);
-    assert_eq!(f.purge(100), 2);
+    assert_eq!(sizes, [0, 10, 20]);
+    assert_eq!(f.purge(100), 3);
     assert_eq!(f.0.versions(id).expect("the history is readable"), []);
     assert_eq!(f.0.node(id).expect("the file is kept").size_bytes(), 30);
 }

@@ -347,7 +347,7 @@ impl CatalogRecords for Mirror {
 
 impl CatalogHistory for Mirror {
     larder_store::forward_catalog!(this => this.local();
-        versions_page, deleted_page, deletions_at, former_names, arrivals
+        versions_page, deleted_page, deletions_at, next_removed_name, former_names, arrivals
     );
 }
 

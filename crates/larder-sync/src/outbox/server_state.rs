@@ -136,7 +136,7 @@ fn drop_old_name(txn: &mut Txn<'_>, before: &Node, updated: &Node) -> Result<()>
         && txn.entry(before.parent, old)? == Some(updated.id)
         && !dirty::is_name_dirty(txn, before.parent, old)?
     {
-        txn.record_former_name(before.parent, old, updated, txn.at())?;
+        txn.record_former_name(before.parent, old, updated, txn.at());
         link_counts::remove_name(txn, before.parent, old.clone(), updated)?;
     }
     Ok(())

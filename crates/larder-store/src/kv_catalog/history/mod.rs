@@ -36,6 +36,7 @@ impl Txn<'_> {
         if let Some(name) = &newest_name
             && self.entry(node.parent, name)? == Some(id)
         {
+            self.record_former_name(node.parent, name, &node, self.at);
             self.unlink_entry(node.parent, name.clone(), &node)?;
         }
         let mut node = self.node(id)?;
@@ -46,7 +47,8 @@ impl Txn<'_> {
         node.parent = to.0;
         node.name = Some(to.1.clone());
         self.save_changed(node.clone())?;
-        self.record_arrival(to.0, &to.1, &node);
+        self.retire_removed_links(to.0, &to.1, &node)?;
+        self.record_arrival(to.0, &to.1, &node)?;
         self.link_entry(to.0, to.1, &node)
     }
 
@@ -59,9 +61,10 @@ impl Txn<'_> {
             self.check_not_inside(to.0, id)?;
         }
         self.check_move_depth(&node, None, to.0, &to.1)?;
-        let regained_name = self.undo_name_deletion(to.0, &to.1, id)?;
+        let was_deleted_here = self.retire_deletions(to.0, &to.1, &node, false)?;
+        let was_linked_here = self.retire_removed_links(to.0, &to.1, &node)?;
         if (node.parent, &old_name) != (to.0, &to.1) {
-            self.replace_deletion_record(node.parent, &old_name, &node, regained_name)?;
+            self.retire_deletions(node.parent, &old_name, &node, was_deleted_here || was_linked_here)?;
         }
         let restore_key = keys::record(RawTable::Restores, &id.0.to_be_bytes());
         if node.is_folder() && self.read(&restore_key)?.is_some() {
@@ -72,9 +75,7 @@ impl Txn<'_> {
         node.parent = to.0;
         node.name = Some(to.1.clone());
         self.save_changed(node.clone())?;
-        if !regained_name {
-            self.record_arrival(to.0, &to.1, &node);
-        }
+        self.record_arrival(to.0, &to.1, &node)?;
         self.link_entry(to.0, to.1, &node)
     }
 

@@ -1,32 +1,26 @@
 //! Records which names a node had and when, so that it can be found by a former path.
 //!
-//! A node's original name needs no record until the node leaves it.
+//! A node's original name needs no record until the node leaves it. A period that has ended is never changed:
+//! a node that gets a name back starts a new period, so that it does not appear to have had the name
+//! all along.
 
-use crate::catalog::{Arrival, Deleted, FormerName, OldVersion};
+use crate::catalog::{Arrival, Deleted, FormerName};
 use crate::kv_catalog::keys;
 use crate::kv_catalog::txn::Txn;
-use larder_core::{Name, Node, NodeId, Result, Timestamp};
+use larder_core::{Name, Node, NodeId, Result, SECOND_NS, Timestamp};
 use std::collections::BTreeSet;
 
-/// If a client sets a creation time within this many nanoseconds of the real one, the real one is not
-/// recorded. A device uploads a new file within seconds, and each record costs 60 bytes.
-const BTIME_TOLERANCE_NS: u64 = 60 * 1_000_000_000;
+/// A new file that is published within this many nanoseconds counts as visible since its creation. This saves
+/// a record for nearly every file that a mount creates.
+const SHORT_DRAFT_NS: i64 = SECOND_NS;
 
 impl Txn<'_> {
     /// Records that `node` had a name until `moved_at`. A draft needs no record, because it was not visible.
-    pub fn record_former_name(
-        &mut self,
-        parent: NodeId,
-        name: &Name,
-        node: &Node,
-        moved_at: Timestamp,
-    ) -> Result<()> {
+    pub fn record_former_name(&mut self, parent: NodeId, name: &Name, node: &Node, moved_at: Timestamp) {
         if !node.draft {
-            self.record_empty_version(node, moved_at)?;
             let former = FormerName { parent, name: name.clone(), node: node.id, moved_at };
             self.write(keys::former(parent, name, moved_at, node.id), Some(keys::encode(&former)));
         }
-        Ok(())
     }
 
     /// Records the removal of one of a node's several hard links.
@@ -36,28 +30,14 @@ impl Txn<'_> {
         name: &Name,
         node: &Node,
         at: Timestamp,
-    ) -> Result<()> {
+    ) {
         if !node.draft {
-            self.record_empty_version(node, at)?;
             let deletion = Deleted { parent, name: name.clone(), node: node.id, at, had_other_links: true };
             let value = Some(keys::encode(&deletion));
             self.write(keys::unlinked(parent, name, at, node.id), value.clone());
             // Store a second copy keyed by the file, which is how the purge finds it.
             self.write(keys::unlinked(node.id, name, at, node.id), value);
         }
-        Ok(())
-    }
-
-    /// Records that a file was empty when it left a name at `ended_at`. Empty content that is overwritten in
-    /// place is not kept as a version, so without this record the name would appear to have had the next
-    /// content.
-    fn record_empty_version(&mut self, node: &Node, ended_at: Timestamp) -> Result<()> {
-        let key = keys::version(node.id, node.version);
-        // On a device, this key may already hold content that exists nowhere else.
-        if node.is_file() && node.size_bytes() == 0 && self.read(&key)?.is_none() {
-            self.write(key, Some(keys::encode(&OldVersion { node: node.clone(), ended_at })));
-        }
-        Ok(())
     }
 
     /// Returns up to `limit` keys of the entries of a folder or, if it is empty, of its deleted entries.
@@ -142,9 +122,22 @@ impl Txn<'_> {
         self.save(&node);
     }
 
-    /// Records that `node` is getting a name other than the one it was created with.
-    pub(in crate::kv_catalog) fn record_arrival(&mut self, parent: NodeId, name: &Name, node: &Node) {
-        self.write_arrival(parent, name, Arrival { node: node.id, at: self.at, version: node.version });
+    /// Records that `node` is getting a name other than by its creation.
+    pub(in crate::kv_catalog) fn record_arrival(
+        &mut self,
+        parent: NodeId,
+        name: &Name,
+        node: &Node,
+    ) -> Result<()> {
+        // If the node left this name at the same instant, its period continues. An arrival and a departure
+        // with the same time therefore always mean that the node arrived first.
+        let departure = keys::former(parent, name, self.at, node.id);
+        if self.read(&departure)?.is_some() {
+            self.write(departure, None);
+        } else {
+            self.write_arrival(parent, name, Arrival { node: node.id, at: self.at, version: node.version });
+        }
+        Ok(())
     }
 
     fn write_arrival(&mut self, parent: NodeId, name: &Name, arrival: Arrival) {
@@ -152,14 +145,23 @@ impl Txn<'_> {
         self.write(key, Some(keys::encode(&arrival)));
     }
 
-    /// Records the real creation time of `node` under its name, if `new_btime` is about to replace it with a
-    /// very different time.
+    /// Records the creation time of `node`, if a client is about to replace it with `new_btime`.
     pub(in crate::kv_catalog) fn record_original_btime(&mut self, node: &Node, new_btime: Option<Timestamp>) {
-        if let (Some(new_btime), Some(name)) = (new_btime, &node.name)
-            && new_btime.0.abs_diff(node.btime.0) > BTIME_TOLERANCE_NS
-        {
-            let arrival = Arrival { node: node.id, at: node.btime, version: 0 };
-            self.write_arrival(node.parent, name, arrival);
+        if new_btime.is_some_and(|new_btime| new_btime != node.btime) {
+            self.record_creation(node, node.btime);
+        }
+    }
+
+    /// Records that a new file becomes visible now, if it has been a draft for a while.
+    pub(in crate::kv_catalog) fn record_publication(&mut self, file: &Node) {
+        if self.at.0.saturating_sub(file.btime.0) > SHORT_DRAFT_NS {
+            self.record_creation(file, self.at);
+        }
+    }
+
+    fn record_creation(&mut self, node: &Node, at: Timestamp) {
+        if let Some(name) = &node.name {
+            self.write_arrival(node.parent, name, Arrival { node: node.id, at, version: 0 });
         }
     }
 
@@ -188,60 +190,50 @@ impl Txn<'_> {
         Ok(matching_keys)
     }
 
-    /// Removes the deletion records of a name that node `id` is getting back, as if it had never lost the
-    /// name. Returns true if there were any.
-    pub(in crate::kv_catalog) fn undo_name_deletion(
-        &mut self,
-        parent: NodeId,
-        name: &Name,
-        id: NodeId,
-    ) -> Result<bool> {
-        let deletions = self.deletion_keys(&self.node(id)?, parent, name)?;
-        let had_record = !deletions.is_empty();
-        deletions.into_iter().for_each(|key| self.write(key, None));
-        Ok(self.undo_link_removal(parent, name, id)? || had_record)
-    }
-
-    /// Like `undo_name_deletion`, but for a hard link that was removed while the file had others. Scans only
-    /// the names that this file lost.
-    pub(in crate::kv_catalog) fn undo_link_removal(
-        &mut self,
-        parent: NodeId,
-        name: &Name,
-        id: NodeId,
-    ) -> Result<bool> {
-        let mut had_record = false;
-        for key in self.keys_with_prefix(&keys::unlinked_with_name(id, name), usize::MAX)? {
-            let deletion = self.read(&key)?.map(|bytes| keys::decode::<Deleted>(&bytes)).transpose()?;
-            if let Some(deletion) = deletion.filter(|deletion| deletion.parent == parent) {
-                self.write(keys::unlinked(parent, name, deletion.at, id), None);
-                self.write(key, None);
-                had_record = true;
-            }
-        }
-        Ok(had_record)
-    }
-
-    /// Replaces the deletion record of a node that is restored under a different name. The old name is
-    /// recorded as a former name, or as a removed hard link if `has_other_links`.
-    pub(in crate::kv_catalog) fn replace_deletion_record(
+    /// Turns the records of a node's deletion under a name into former names, because the node is no longer
+    /// deleted. With `has_other_links`, they become removed hard links instead, which can still be restored.
+    /// Returns true if there were any records.
+    pub(in crate::kv_catalog) fn retire_deletions(
         &mut self,
         parent: NodeId,
         name: &Name,
         node: &Node,
         has_other_links: bool,
-    ) -> Result<()> {
+    ) -> Result<bool> {
+        let mut had_record = false;
         for key in self.deletion_keys(node, parent, name)? {
-            if let Some(bytes) = self.read(&key)? {
-                let deleted_at = keys::decode::<Deleted>(&bytes)?.at;
-                if has_other_links {
-                    self.record_removed_link(parent, name, node, deleted_at)?;
-                } else {
-                    self.record_former_name(parent, name, node, deleted_at)?;
-                }
+            let Some(bytes) = self.read(&key)? else { continue };
+            let deleted_at = keys::decode::<Deleted>(&bytes)?.at;
+            if has_other_links {
+                self.record_removed_link(parent, name, node, deleted_at);
+            } else {
+                self.record_former_name(parent, name, node, deleted_at);
             }
             self.write(key, None);
+            had_record = true;
         }
-        Ok(())
+        Ok(had_record)
+    }
+
+    /// Like `retire_deletions`, for a hard link that was removed while the file had others. Scans only the
+    /// names that this file lost.
+    pub(in crate::kv_catalog) fn retire_removed_links(
+        &mut self,
+        parent: NodeId,
+        name: &Name,
+        file: &Node,
+    ) -> Result<bool> {
+        let mut had_record = false;
+        for key in self.keys_with_prefix(&keys::unlinked_with_name(file.id, name), usize::MAX)? {
+            let Some(bytes) = self.read(&key)? else { continue };
+            let deletion: Deleted = keys::decode(&bytes)?;
+            if deletion.parent == parent {
+                self.record_former_name(parent, name, file, deletion.at);
+                self.write(keys::unlinked(parent, name, deletion.at, file.id), None);
+                self.write(key, None);
+                had_record = true;
+            }
+        }
+        Ok(had_record)
     }
 }

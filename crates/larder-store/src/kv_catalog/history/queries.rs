@@ -1,9 +1,12 @@
 //! Queries over the history: a folder's former entries, and the times of past changes.
 
-use crate::catalog::{Arrival, Deleted, FormerName, OldVersion, PastChangeVisitor};
+use crate::catalog::{
+    Arrival, Deleted, FormerName, OldVersion, PastChange, PastChangeKind, PastChangeVisitor,
+};
 use crate::kv::Kv;
 use crate::kv_catalog::{for_each_pair, keys};
 use larder_core::{Name, Node, NodeId, Result, Timestamp, stop};
+use std::collections::HashMap;
 
 /// Returns the first name after `after` that was ever removed from a folder.
 pub(in crate::kv_catalog) fn next_removed_name(
@@ -29,32 +32,48 @@ pub(in crate::kv_catalog) fn visit_past_changes(
     since: Timestamp,
     visit: &mut PastChangeVisitor<'_>,
 ) -> Result<()> {
-    let mut emit = |folder, at| {
+    let mut emit = |at, node, folder, kind| {
         stop::check()?;
-        if at >= since { visit(folder, at).map(|()| true) } else { Ok(true) }
+        if at >= since {
+            visit(PastChange { at, node, folder, kind })?;
+        }
+        Ok(true)
     };
+    // The real creation times of the nodes whose `btime` differs. If a client has set `btime` several times, all
+    // records but the first hold a client's value. The earliest is the safe choice.
+    let mut created_at: HashMap<NodeId, Timestamp> = HashMap::new();
+    for_each_pair(kv, keys::ARRIVALS, |key, value| {
+        let Arrival { node, at, version } = keys::decode(value)?;
+        if version == 0 {
+            let earliest = created_at.entry(node).or_insert(at);
+            *earliest = at.min(*earliest);
+            return Ok(true);
+        }
+        let (folder, name) = keys::parse_history_key(key)?;
+        emit(at, node, folder, PastChangeKind::Linked(name))
+    })?;
     for_each_pair(kv, keys::NODES, |_, value| {
-        let Node { parent, btime, draft, .. } = keys::decode(value)?;
-        if draft { Ok(true) } else { emit(parent, btime) }
+        let Node { id, parent, btime, draft, .. } = keys::decode(value)?;
+        let at = created_at.get(&id).copied().unwrap_or(btime);
+        if draft { Ok(true) } else { emit(at, id, parent, PastChangeKind::Created) }
     })?;
     for_each_pair(kv, keys::VERSIONS, |_, value| {
         let OldVersion { node, ended_at } = keys::decode(value)?;
-        emit(node.parent, ended_at)
+        emit(ended_at, node.id, node.parent, PastChangeKind::Replaced)
     })?;
     for kind in [keys::DELETED, keys::UNLINKED] {
         for_each_pair(kv, kind, |key, value| {
-            let Deleted { parent, at, .. } = keys::decode(value)?;
+            let Deleted { parent, name, node, at, .. } = keys::decode(value)?;
             // Skip the duplicate record that is keyed by the file itself.
-            if keys::parse_history_key(key)?.0 == parent { emit(parent, at) } else { Ok(true) }
+            if keys::parse_history_key(key)?.0 != parent {
+                return Ok(true);
+            }
+            emit(at, node, parent, PastChangeKind::Unlinked(name))
         })?;
     }
     for_each_pair(kv, keys::FORMER_NAMES, |_, value| {
-        let FormerName { parent, moved_at, .. } = keys::decode(value)?;
-        emit(parent, moved_at)
-    })?;
-    for_each_pair(kv, keys::ARRIVALS, |key, value| {
-        let Arrival { at, .. } = keys::decode(value)?;
-        emit(keys::parse_history_key(key)?.0, at)
+        let FormerName { parent, name, node, moved_at } = keys::decode(value)?;
+        emit(moved_at, node, parent, PastChangeKind::Unlinked(name))
     })
 }
 

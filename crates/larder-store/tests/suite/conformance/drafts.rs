@@ -83,11 +83,8 @@ fn concealed_folders_keep_their_history(s: &Session<'_>) {
         (Some(top), Some(sub), Some(inside))
     );
     assert_eq!((s.node(ROOT).nlink, s.node(top).draft), (3, false));
-    assert_eq!(
-        s.catalog.arrivals(&location(ROOT, "top"), None, 1).expect("the history is readable"),
-        [],
-        "it has always had this name"
-    );
+    let arrivals = s.catalog.arrivals(&location(ROOT, "top"), None, 9).expect("the history is readable");
+    assert_eq!(arrivals.last().map(|arrival| arrival.at.0), Some(s.clock.get()), "it was hidden until now");
     assert_eq!(s.catalog.deleted(ROOT, None).expect("the history is readable"), []);
     assert_eq!(s.expect_rejection(Op::Conceal { node: inside }), ErrorKind::Invalid);
     assert_eq!(s.expect_rejection(Op::Conceal { node: ROOT }), ErrorKind::Invalid);

@@ -52,11 +52,11 @@ fn replaced_contents_are_kept_in_order(s: &Session<'_>) {
     }
     let versions = s.catalog.versions(id).expect("there are versions");
     let sizes: Vec<u64> = versions.iter().map(|version| version.node.size_bytes()).collect();
-    assert_eq!(sizes, [10, 20], "empty content is not a version");
-    assert_eq!(versions.iter().map(|v| v.ended_at).collect::<Vec<_>>(), replaced_at[1..]);
+    assert_eq!(sizes, [0, 10, 20]);
+    assert_eq!(versions.iter().map(|v| v.ended_at).collect::<Vec<_>>(), replaced_at);
     let page = |after| s.catalog.versions_page(id, after, 1).expect("there are versions");
     assert_eq!(page(None), versions[..1]);
-    assert_eq!(page(versions.first()), versions[1..]);
+    assert_eq!(page(versions.first()), versions[1..2]);
     assert_eq!(page(versions.last()), []);
     assert_eq!(s.counts().allocated_bytes, 30, "old contents do not count");
     assert_eq!(s.expect_rejection(set_content(ROOT, 1)), ErrorKind::Invalid);
@@ -222,13 +222,18 @@ fn arrivals_record_when_a_node_got_a_name(s: &Session<'_>) {
     assert_eq!(arrived(ROOT, "two"), [(one, moved_at)]);
     s.apply(unlink(ROOT, "two"));
     s.apply(Op::Undelete { node: one, to: location(ROOT, "two") });
-    assert_eq!(arrived(ROOT, "two"), [(one, moved_at)], "undeleting keeps the time of arrival");
+    let undeleted_at = s.clock.get();
+    assert_eq!(
+        arrived(ROOT, "two"),
+        [(one, moved_at), (one, undeleted_at)],
+        "undeleting starts a new period"
+    );
     s.apply(Op::Undelete { node: two, to: location(ROOT, "back") });
     let restored_at = s.clock.get();
     assert_eq!(arrived(ROOT, "back"), [(two, restored_at)]);
     s.apply(Op::Exchange { a: location(ROOT, "two"), b: location(ROOT, "back") });
     let swapped_at = s.clock.get();
-    assert_eq!(arrived(ROOT, "two"), [(one, moved_at), (two, swapped_at)]);
+    assert_eq!(arrived(ROOT, "two"), [(one, moved_at), (one, undeleted_at), (two, swapped_at)]);
     assert_eq!(arrived(ROOT, "back"), [(two, restored_at), (one, swapped_at)]);
     purge(s, swapped_at);
     assert_eq!(arrived(ROOT, "two"), [(two, swapped_at)]);
@@ -239,8 +244,8 @@ fn purge_deletes_history_before_the_cutoff(s: &Session<'_>) {
     for size in [10, 20, 30, 40] {
         s.apply(set_content(file, size));
     }
-    let cutoff = s.catalog.versions(file).expect("there are versions")[1].ended_at;
-    assert_eq!(purge(s, cutoff.0), 1);
+    let cutoff = s.catalog.versions(file).expect("there are versions")[2].ended_at;
+    assert_eq!(purge(s, cutoff.0), 2);
     assert_eq!(s.catalog.versions(file).expect("there are versions").len(), 2);
     let top = s.folder(ROOT, "top");
     for i in 0..5 {
@@ -360,7 +365,7 @@ fn interim_contents_are_not_versions(s: &Session<'_>) {
         s.catalog.versions(file).expect("there are versions").iter().map(|v| v.node.size_bytes()).collect()
     };
     let kept: Vec<u64> = sizes();
-    assert_eq!(kept, [10, 40]);
+    assert_eq!(kept, [0, 10, 40]);
     let before = Timestamp(i64::MIN);
     let purge = |interim_before| s.apply(Op::PurgeHistory { before, interim_before, limit: 9 }).purged;
     // The contents of size 20 and 30 were replaced by the third and fourth commits.
@@ -368,7 +373,7 @@ fn interim_contents_are_not_versions(s: &Session<'_>) {
     assert_eq!(purge(replaced_at[3]), 1);
     assert_eq!(purge(Timestamp(i64::MAX)), 1);
     let kept: Vec<u64> = sizes();
-    assert_eq!(kept, [10, 40]);
+    assert_eq!(kept, [0, 10, 40]);
 }
 
 fn purging_a_tree_removes_a_file_with_two_names(s: &Session<'_>) {
