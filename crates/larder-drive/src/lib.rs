@@ -90,8 +90,8 @@ pub use events::{CommitEvent, Subscribers, Subscription};
 pub use fetch::{ChunkSource, Fetcher, FileResidency, LocalState, PinOutcome};
 pub use files_in_use::{FilesInUse, WriteGuard};
 pub use history::{
-    BulkRestore, DeletedEntry, DeletedPage, DeletionFilter, DeletionMatch, History, Moment, PastPage,
-    RestorePoint, Restored, VersionEntry,
+    BulkRestore, ChangeFilter, DeletedEntry, DeletedPage, DeletionMatch, History, Moment, PastPage, Problem,
+    Problems, RestorePoint, Restored, UndoAction, UndoReport, UndoneChange, VersionEntry,
 };
 pub use horizon::SnapshotPin;
 pub use keyed_locks::{KeyedLock, KeyedLocks};

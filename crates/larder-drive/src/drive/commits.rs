@@ -10,7 +10,7 @@ use crate::{
     Actor, Clock, CommitEvent, DriveDeps, Frontend, HostedContents, KeyedLock, KeyedLocks, Locks, Quota,
     SnapshotPin, Subscribers,
 };
-use larder_core::{ErrorKind, NodeId, OpId, Result, Timestamp};
+use larder_core::{ErrorKind, Node, NodeId, OpId, Result, Timestamp};
 use larder_store::{Catalog, CatalogChange, ChunkStore, Commit, Committed, Durability, Expect, Op};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -84,6 +84,28 @@ impl Commits {
     /// Returns true on a device, which queues its commits for the server.
     pub(crate) fn has_outbox(&self) -> bool {
         self.catalog.outbox().is_some()
+    }
+
+    /// Returns the time that a commit would get now.
+    pub(crate) fn now(&self) -> Timestamp {
+        self.clock.now()
+    }
+
+    /// Checks that `actor` could commit `ops` now, so that a restore of many files can skip a locked file.
+    ///
+    /// # Errors
+    /// `Locked`; catalog errors.
+    pub(crate) fn check_locks(&self, actor: &Actor, ops: &[Op]) -> Result<()> {
+        self.locks.check_early(actor, ops)
+    }
+
+    /// Returns true if only the device that published `state` could supply its content. Such a device keeps no
+    /// earlier versions.
+    pub(crate) fn needs_host(&self, state: &Node) -> Result<bool> {
+        match (state.manifest_root(), self.hosted.record(state)?) {
+            (Some(root), Some(_)) => self.hosted.needs_host(root),
+            _ => Ok(false),
+        }
     }
 
     /// Commits `ops` as `actor` and notifies subscribers. [`crate::privileges`] first strips any privileges
@@ -252,7 +274,7 @@ impl Commits {
     }
 
     /// Acquires the large-copy lock of `actor`, waiting for that user's other copy to finish.
-    pub(super) fn lock_copies(&self, actor: &Actor) -> Result<KeyedLock<'_>> {
+    pub(crate) fn lock_copies(&self, actor: &Actor) -> Result<KeyedLock<'_>> {
         self.copy_locks.lock(&actor.user)
     }
 

@@ -6,7 +6,7 @@ use super::hashes::store_hash_op;
 use crate::{Actor, Commits, Destination, Drive, KeyedLock, Tree, acl, is_within};
 use larder_core::{Error, Location, Node, NodeId, Result, existing, stop};
 use larder_store::catalog::{NewNode, Replace, Unlink, XattrMode};
-use larder_store::{Catalog, ChunkStore, DirEntry, Expect, Op};
+use larder_store::{Catalog, ChunkStore, Expect, Op};
 use std::ops::Range;
 
 /// The depth of a copy. Source: RFC 4918 § 9.8.3.
@@ -29,22 +29,11 @@ pub struct Copier<'a> {
     /// For a cross-project copy: the source drive and the destination's chunk store.
     cross_project: Option<(&'a Drive, &'a dyn ChunkStore)>,
     actor: &'a Actor,
-    /// If true, copies keep the ACLs of their sources instead of inheriting from the destination folder.
-    keeps_acls: bool,
-    /// If true, copies keep the owners of their sources instead of belonging to the actor.
-    keeps_owners: bool,
-    /// Lists folders as of an earlier time. `None` copies the current state.
-    past_entries: Option<PastEntries<'a>>,
     /// Optional permission check that runs before each commit.
     permission_check: Option<&'a dyn Fn() -> Result<()>>,
     /// A large copy that has been built but not yet published.
     unfinished: Option<CopyJob<'a>>,
 }
-
-/// The entries of a folder.
-type Entries<'a> = Box<dyn Iterator<Item = Result<DirEntry>> + 'a>;
-/// Lists the entries that a folder had at an earlier time.
-pub(crate) type PastEntries<'a> = Box<dyn Fn(NodeId) -> Entries<'a> + 'a>;
 
 /// The source, destination and depth of a copy.
 type CopyRequest = (NodeId, Location, CopyDepth);
@@ -122,26 +111,16 @@ impl CopyJob<'_> {
 
 impl<'a> Copier<'a> {
     /// Starts a copy within a tree.
-    pub(crate) fn new(tree: &'a Tree, commits: &'a Commits, actor: &'a Actor) -> Self {
+    fn new(tree: &'a Tree, commits: &'a Commits, actor: &'a Actor) -> Self {
         Self {
             tree,
             commits,
             source_tree: tree,
             cross_project: None,
             actor,
-            keeps_acls: false,
-            keeps_owners: false,
-            past_entries: None,
             permission_check: None,
             unfinished: None,
         }
-    }
-
-    /// Turns the copy into a restore, which keeps the source's ACLs. On a server it also keeps the owner,
-    /// because a different owner might gain access to private data. A device cannot choose the owner. If
-    /// `past_entries` is given, folders are copied with their earlier contents.
-    pub(crate) fn for_restore(self, past_entries: Option<PastEntries<'a>>) -> Self {
-        Self { keeps_acls: true, keeps_owners: !self.commits.has_outbox(), past_entries, ..self }
     }
 
     /// Calls `permission_check` before each commit. An error aborts the copy and leaves nothing behind.
@@ -225,7 +204,7 @@ impl<'a> Copier<'a> {
         let is_deep = depth == CopyDepth::Infinity && source.is_folder();
         let mut folders = Vec::from_iter(is_deep.then_some((source.id, root)));
         while let Some((source_folder, to)) = folders.pop() {
-            for entry in self.entries(source_folder) {
+            for entry in self.source_tree.entries(source_folder) {
                 let entry = entry?;
                 if copy.draft.is_full() {
                     if copy.lock.is_none() {
@@ -243,14 +222,6 @@ impl<'a> Copier<'a> {
         Ok(copy)
     }
 
-    /// Returns the entries of a folder to copy.
-    fn entries(&self, folder: NodeId) -> Entries<'a> {
-        match &self.past_entries {
-            None => Box::new(self.source_tree.entries(folder)),
-            Some(past_entries) => past_entries(folder),
-        }
-    }
-
     /// Adds the operations that copy one node, without its members, as node `id`.
     fn add_node(&self, copy: &mut CopyJob<'_>, source: &Node, id: NodeId, to: Location) -> Result<()> {
         stop::step()?;
@@ -263,25 +234,18 @@ impl<'a> Copier<'a> {
             // The attribute may have been removed since it was listed.
             xattrs.extend(existing(catalog.xattr(source.id, &name))?.map(|value| (name, value)));
         }
-        let actor_ids = (self.actor.uid, self.actor.gid);
-        let (uid, gid) = if self.keeps_owners { (source.uid, source.gid) } else { actor_ids };
         let node = NewNode {
             id,
             kind: source.kind,
             mode: source.mode,
-            uid,
-            gid,
+            uid: self.actor.uid,
+            gid: self.actor.gid,
             content: source.content.clone(),
             mtime: Some(source.mtime),
             draft: false,
         };
-        let creation = if self.keeps_acls {
-            let (parent, name) = to;
-            vec![Op::Create { parent, name, node: Box::new(node) }]
-        } else {
-            // Every node in the copy inherits the same default ACL.
-            acl::create_ops_for_copy(copy.default_acl.as_deref(), to, node, &mut xattrs)?
-        };
+        // Every node in the copy inherits the same default ACL.
+        let creation = acl::create_ops_for_copy(copy.default_acl.as_deref(), to, node, &mut xattrs)?;
         creation.into_iter().for_each(|op| copy.draft.push(op));
         for (name, value) in xattrs {
             copy.draft.push(Op::SetXattr { node: id, name, value: Some(value), mode: XattrMode::Any });

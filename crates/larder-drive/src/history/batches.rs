@@ -1,4 +1,4 @@
-//! Commits the operations of a restore in batches. The `restore` and `tree` modules generate the operations.
+//! Commits the operations of a restore in batches. The other modules generate the operations.
 //! They must call `commit_pending` before adding an operation that depends on the effect of earlier ones.
 
 use crate::drive::draft_folder::DraftFolder;
@@ -32,6 +32,8 @@ pub(super) struct RestoreBatches<'a> {
     actor: &'a Actor,
     ops: Vec<Op>,
     folder: Option<RestoredFolder<'a>>,
+    /// True once a visible change has been committed.
+    pub(super) has_committed: bool,
 }
 
 /// A deleted folder that is being restored.
@@ -72,33 +74,35 @@ impl RestoredFolder<'_> {
 
 impl<'a> RestoreBatches<'a> {
     pub(super) fn new(commits: &'a Commits, actor: &'a Actor) -> Self {
-        Self { commits, actor, ops: Vec::new(), folder: None }
+        Self { commits, actor, ops: Vec::new(), folder: None, has_committed: false }
     }
 
     pub(super) fn actor(&self) -> &'a Actor {
         self.actor
     }
 
-    /// Restores a deleted folder. The operations that the caller adds next must restore the nodes that were
-    /// deleted from the folder since the time `since`.
-    pub(super) fn restore_folder(&mut self, folder: NodeId, to: Location, since: Timestamp) -> Result<()> {
-        let undelete = Op::Undelete { node: folder, to: to.clone() };
+    /// Keeps `folder` hidden until the final commit. The next operation must undelete or create the folder at
+    /// `to`, and the following ones must restore the nodes that were deleted from it since the time `since`.
+    pub(super) fn hide_folder(&mut self, folder: NodeId, to: Location, since: Timestamp) {
         // A device uses no draft, because it queues its changes for the server, which does not see its
         // drafts.
         if !self.commits.has_outbox() {
             let draft = DraftFolder::new(self.commits, self.actor, folder);
             self.folder = Some(RestoredFolder { draft, to, since });
         }
-        self.push(undelete)
     }
 
     pub(super) fn push(&mut self, op: Op) -> Result<()> {
+        let Some(folder) = &mut self.folder else { return self.push_together([op]) };
         stop::step()?;
-        if let Some(folder) = &mut self.folder {
-            folder.draft.push(op);
-            return if folder.draft.is_full() { folder.commit_pending() } else { Ok(()) };
-        }
-        self.ops.push(op);
+        folder.draft.push(op);
+        if folder.draft.is_full() { folder.commit_pending() } else { Ok(()) }
+    }
+
+    /// Adds operations that must be part of the same commit. Not for the contents of a hidden folder.
+    pub(super) fn push_together(&mut self, ops: impl IntoIterator<Item = Op>) -> Result<()> {
+        stop::step()?;
+        self.ops.extend(ops);
         if self.ops.len() >= OPS_PER_COMMIT { self.flush(Durability::Process) } else { Ok(()) }
     }
 
@@ -112,7 +116,7 @@ impl<'a> RestoreBatches<'a> {
 
     /// Commits the remaining operations with the restore's idempotency key, making everything visible and
     /// durable.
-    pub(super) fn finish(mut self, op_id: Option<OpId>) -> Result<()> {
+    pub(super) fn finish(&mut self, op_id: Option<OpId>) -> Result<()> {
         let mark_applied = op_id.map(Op::MarkApplied);
         let Some(mut folder) = self.folder.take() else {
             self.ops.extend(mark_applied);
@@ -126,8 +130,11 @@ impl<'a> RestoreBatches<'a> {
     fn flush(&mut self, durability: Durability) -> Result<()> {
         let ops = std::mem::take(&mut self.ops);
         if ops.is_empty() {
-            return Ok(());
+            // Earlier batches may not be durable yet.
+            return if durability == Durability::Power { self.commits.wait_durable() } else { Ok(()) };
         }
-        self.commits.commit(self.actor, Vec::new(), ops, durability).map(drop)
+        self.commits.commit(self.actor, Vec::new(), ops, durability)?;
+        self.has_committed = true;
+        Ok(())
     }
 }

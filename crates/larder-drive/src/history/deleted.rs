@@ -26,7 +26,7 @@ pub struct DeletedPage {
 }
 
 impl History<'_> {
-    /// Returns up to `limit` restorable deleted entries of the folder at `path`, starting after `after`. If
+    /// Returns up to `limit` restorable deleted entries in the folder at `path`, starting after `after`. If
     /// no folder has that path now, uses the last folder that had it. Entries deleted together with a folder
     /// are listed under that folder.
     ///

@@ -9,19 +9,38 @@ use std::collections::HashMap;
 /// Maximum number of entries to count in a deleted folder.
 const MAX_COUNTED_CHILDREN: usize = 10_000;
 
-/// A filter for deletions. Fields that are `None` match everything.
+/// Selects changes by path, author and time. Fields that are `None` match everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct DeletionFilter {
-    /// Matches deletions at or below this path.
+pub struct ChangeFilter {
+    /// Matches changes at or below this path.
     pub path: DrivePath,
-    /// The name of the user who made the deletion.
+    /// The name of the user who made the change.
     pub user: Option<String>,
-    /// The name of the device on which the deletion was made.
+    /// The name of the device on which the change was made. An empty name matches changes without a device,
+    /// such as changes in a browser.
     pub device: Option<String>,
-    /// The earliest deletion time, inclusive.
+    /// The earliest time, inclusive.
     pub since: Option<Timestamp>,
-    /// The latest deletion time, inclusive.
+    /// The latest time, inclusive.
     pub until: Option<Timestamp>,
+}
+
+impl ChangeFilter {
+    pub(super) fn matches_time(&self, at: Timestamp) -> bool {
+        self.since.is_none_or(|since| at >= since) && self.until.is_none_or(|until| at <= until)
+    }
+
+    pub(super) fn matches_author(&self, author: &Author) -> bool {
+        (self.user.is_none() || self.user == author.user)
+            && self
+                .device
+                .as_ref()
+                .is_none_or(|device| device == author.device.as_deref().unwrap_or_default())
+    }
+
+    pub(super) fn matches_path(&self, path: &DrivePath) -> bool {
+        self.path.is_root() || self.path.contains(path)
+    }
 }
 
 /// A deletion that was found, with its path and author.
@@ -45,9 +64,9 @@ impl DeletionMatch {
 }
 
 /// A search over deletions. Caches the authors and folder paths that many deletions share.
-pub(super) struct DeletionSearch<'a> {
+struct DeletionSearch<'a> {
     history: History<'a>,
-    filter: &'a DeletionFilter,
+    filter: &'a ChangeFilter,
     /// Cached authors, by commit time.
     authors: HashMap<Timestamp, Author>,
     /// The most recently looked up folder and its path. The path is `None` if the folder is deleted.
@@ -55,13 +74,13 @@ pub(super) struct DeletionSearch<'a> {
 }
 
 impl<'a> DeletionSearch<'a> {
-    pub(super) fn new(history: History<'a>, filter: &'a DeletionFilter) -> Self {
+    fn new(history: History<'a>, filter: &'a ChangeFilter) -> Self {
         Self { history, filter, authors: HashMap::new(), folder: None }
     }
 
     /// Calls `visit` for each matching, restorable deletion, ordered by folder, name and time. Entries inside
     /// a deleted folder are skipped, because they are restored with that folder.
-    pub(super) fn for_each(&mut self, mut visit: impl FnMut(DeletionMatch) -> Result<()>) -> Result<()> {
+    fn for_each(&mut self, mut visit: impl FnMut(DeletionMatch) -> Result<()>) -> Result<()> {
         let mut after = None;
         loop {
             let page = self.history.catalog().all_deleted(after.as_ref(), PAGE_SIZE)?;
@@ -77,18 +96,16 @@ impl<'a> DeletionSearch<'a> {
     }
 
     fn check_match(&mut self, deletion: Deleted) -> Result<Option<DeletionMatch>> {
-        let DeletionFilter { path, user, device, since, until } = self.filter;
-        if since.is_some_and(|since| deletion.at < since) || until.is_some_and(|until| deletion.at > until) {
+        if !self.filter.matches_time(deletion.at) {
             return Ok(None);
         }
         let author = self.author(deletion.at)?;
-        let is_wanted = |wanted: &Option<String>, name: &Option<String>| wanted.is_none() || wanted == name;
-        if !is_wanted(user, &author.user) || !is_wanted(device, &author.device) {
+        if !self.filter.matches_author(&author) {
             return Ok(None);
         }
         let Some(folder) = self.path_of(deletion.parent)? else { return Ok(None) };
         let deleted_path = folder.join(deletion.name.clone());
-        if !path.is_root() && !path.contains(&deleted_path) {
+        if !self.filter.matches_path(&deleted_path) {
             return Ok(None);
         }
         let node = self.history.visible_deleted(&deletion)?;
@@ -134,7 +151,7 @@ impl History<'_> {
     /// `Unsupported` on a device; catalog errors.
     pub fn newest_deleted(
         &self,
-        filter: &DeletionFilter,
+        filter: &ChangeFilter,
         before: Option<DeletionOrder>,
         limit: usize,
     ) -> Result<Vec<DeletionMatch>> {

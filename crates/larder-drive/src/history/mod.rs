@@ -5,8 +5,10 @@
 //! - `path_nodes` finds the nodes that have or had a path, and `states` bounds how many of their states are
 //!   held in memory.
 //! - `deleted` lists deleted entries, and `past` lists folders as of an earlier time.
-//! - `restore` restores a single state and `tree` restores folder contents. Both commit through `batches`.
+//! - `restore` restores a single state. `tree` restores the contents of a deleted folder, and `rollback`
+//!   returns a folder's contents to an earlier time. All three commit through `batches`.
 //! - `filter` searches deletions across the project, and `bulk` restores them in bulk.
+//! - `undo` takes back the changes of one user or device.
 //!
 //! The catalog records history with every commit, and the drive's purge removes it when it expires. Restoring
 //! never loses data, because whatever a restore replaces stays in the history.
@@ -19,16 +21,21 @@ mod deleted;
 mod filter;
 mod past;
 mod path_nodes;
+mod problems;
 mod restore;
+mod rollback;
 mod states;
 mod tree;
+mod undo;
 
 pub use bulk::BulkRestore;
 pub use deleted::{DeletedEntry, DeletedPage};
-pub use filter::{DeletionFilter, DeletionMatch};
+pub use filter::{ChangeFilter, DeletionMatch};
 pub use past::{Moment, PastPage};
+pub use problems::{Problem, Problems};
 pub use restore::Restored;
 pub use states::RestorePoint;
+pub use undo::{UndoAction, UndoReport, UndoneChange};
 
 use crate::{Actor, Commits, Drive, Retention, Tree};
 use larder_core::{DrivePath, Error, Name, Node, NodeId, Result, Timestamp, stop};
@@ -177,7 +184,11 @@ impl<'a> History<'a> {
         for at_path in self.nodes_at(path)? {
             self.for_each_state(at_path, |state| {
                 stop::check()?;
-                states.push(state);
+                // Many clients create a file before they write to it, which is not worth a version.
+                let is_placeholder = state.node.size_bytes() == 0 && state.until != at_path.until;
+                if !is_placeholder {
+                    states.push(state);
+                }
                 Ok(())
             })?;
         }
@@ -187,16 +198,43 @@ impl<'a> History<'a> {
         Ok(states)
     }
 
-    /// Returns the state of `name` in `folder` at `time`.
+    /// Returns the state of `name` in `folder` at `time`. Every view of the past uses this lookup, so that
+    /// listing, opening and restoring cannot disagree.
     fn state_at(&self, folder: NodeId, name: &Name, time: Timestamp) -> Result<Option<VersionEntry>> {
-        let mut states = StateWindow::around(RestorePoint::At(time));
-        for at_path in self.nodes_named(folder, name, time)? {
-            self.for_each_state(at_path, |state| {
-                states.push(state);
-                Ok(())
+        let mut periods = self.nodes_named(folder, name, time)?;
+        periods.retain(|period| period.end() > time);
+        // If two periods seem to overlap, the one that ended first is right, because the other replaced it.
+        periods.sort_by_key(|period| period.end());
+        for period in periods {
+            let mut found = None;
+            self.for_each_state(period, |state| {
+                if found.is_none() && state.since <= time && state.until.is_none_or(|until| until > time) {
+                    found = Some(state);
+                }
+                stop::check()
             })?;
+            if found.is_some() {
+                return Ok(found);
+            }
         }
-        Ok(states.current_at(time))
+        Ok(None)
+    }
+
+    /// Resolves `path` name by name as of `time`. Returns `None` for the root.
+    fn resolve_at(&self, path: &DrivePath, time: Timestamp) -> Result<Option<VersionEntry>> {
+        let mut found: Option<VersionEntry> = None;
+        for name in path.names() {
+            let folder = match found {
+                None => NodeId::ROOT,
+                Some(state) if state.node.is_folder() => state.node.id,
+                Some(_) => return Ok(None),
+            };
+            found = self.state_at(folder, name, time)?;
+            if found.is_none() {
+                break;
+            }
+        }
+        Ok(found)
     }
 
     /// Passes the states that a node had while it had the path to `visit`, the oldest first.
@@ -215,18 +253,12 @@ impl<'a> History<'a> {
         let entry = |node, since, until, deleted| VersionEntry { number: 0, node, since, until, deleted };
         for old in contents {
             let old = old?;
-            // The catalog records an empty version only when a file loses a name while it is empty.
             let is_empty = old.node.size_bytes() == 0;
             if at_path.until.is_some_and(|until| old.ended_at > until || (is_empty && old.ended_at == until))
             {
                 // This is the state that the node had when it lost the path.
                 last = (!old.is_expired()).then_some(old.node);
                 break;
-            }
-            if is_empty && !old.is_expired() {
-                // This version was recorded when the file lost a different name, so it is not a version of
-                // this path.
-                continue;
             }
             let until = old.ended_at;
             if !old.is_expired() {
@@ -240,8 +272,11 @@ impl<'a> History<'a> {
     /// Returns the earliest time at which the node is known to have had its oldest recorded state. A file may
     /// have had other content before the retained history begins.
     fn earliest_known_time(&self, first: &Node) -> Timestamp {
-        let history_start =
-            Timestamp(self.retention.accepted_now().0.saturating_sub(self.retention.history_ns()));
-        if first.is_file() { first.btime.max(first.ctime.min(history_start)) } else { first.btime }
+        if first.is_file() { first.btime.max(first.ctime.min(self.start())) } else { first.btime }
+    }
+
+    /// Returns the time before which history may have expired.
+    fn start(&self) -> Timestamp {
+        Timestamp(self.retention.accepted_now().0.saturating_sub(self.retention.history_ns()))
     }
 }

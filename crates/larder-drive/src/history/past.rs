@@ -63,7 +63,7 @@ impl History<'_> {
     /// the next `limit` current or former names after `after`, so it may contain fewer entries.
     ///
     /// # Errors
-    /// `Unsupported` on a device; catalog errors.
+    /// Catalog errors.
     pub fn list_at(
         &self,
         folder: NodeId,
@@ -125,9 +125,9 @@ impl History<'_> {
     pub fn moments(&self, folder: NodeId, since: Timestamp, until: Timestamp) -> Result<Vec<Moment>> {
         let mut memo = HashMap::from([(NodeId::ROOT, folder == NodeId::ROOT), (folder, true)]);
         let mut changes_by_time: BTreeMap<Timestamp, u64> = BTreeMap::new();
-        self.catalog().for_each_past_change(since, &mut |parent, at| {
-            if at <= until && self.is_below(parent, &mut memo)? {
-                *changes_by_time.entry(at).or_default() += 1;
+        self.catalog().for_each_past_change(since, &mut |change| {
+            if change.at <= until && self.is_below(change.folder, &mut memo)? {
+                *changes_by_time.entry(change.at).or_default() += 1;
                 if changes_by_time.len() > MAX_TIMESTAMPS {
                     changes_by_time.pop_first();
                 }

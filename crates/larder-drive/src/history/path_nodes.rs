@@ -45,6 +45,11 @@ impl NodeAtPath {
         NodeAtPath { node, since: None, until: None, deleted: false }
     }
 
+    /// Returns the time at which the node lost the path, or the greatest time if it still has the path.
+    pub(super) fn end(self) -> Timestamp {
+        self.until.unwrap_or(Timestamp(i64::MAX))
+    }
+
     /// Intersects this interval with the interval during which `folder` had its own path. Returns `None` if
     /// they do not overlap.
     fn intersect(self, folder: NodeAtPath) -> Option<NodeAtPath> {
@@ -77,13 +82,13 @@ impl History<'_> {
             let mut next = Vec::new();
             for folder in found {
                 stop::check()?;
-                for at_path in self.nodes_named(folder.node, name, end_time(folder))? {
+                for at_path in self.nodes_named(folder.node, name, folder.end())? {
                     if !self.was_created_after_move(at_path, folder)? {
                         next.extend(at_path.intersect(folder));
                     }
                 }
             }
-            next.sort_unstable_by_key(|at_path| (end_time(*at_path), at_path.node));
+            next.sort_unstable_by_key(|at_path| (at_path.end(), at_path.node));
             next.drain(..next.len().saturating_sub(MAX_NODES_PER_PATH));
             found = next;
         }
@@ -133,13 +138,16 @@ impl History<'_> {
 
     /// Sets each node's `since` to the last time it got the name before losing it.
     fn fill_start_times(&self, location: &Location, found: &mut [NodeAtPath]) -> Result<()> {
-        found.sort_unstable_by_key(|at_path| (at_path.node, end_time(*at_path)));
+        found.sort_unstable_by_key(|at_path| (at_path.node, at_path.end()));
         // Arrivals are in chronological order.
         for arrival in paginate(|last| self.catalog().arrivals(location, last, PAGE_SIZE)) {
             stop::check()?;
             let Arrival { node, at, version } = arrival?;
-            let next = found.partition_point(|at_path| (at_path.node, end_time(*at_path)) < (node, at));
-            if let Some(at_path) = found.get_mut(next).filter(|at_path| at_path.node == node) {
+            let next = found.partition_point(|at_path| (at_path.node, at_path.end()) < (node, at));
+            // A later creation record holds a time that a client chose, and must not hide earlier versions.
+            if let Some(at_path) = found.get_mut(next).filter(|at_path| at_path.node == node)
+                && (version > 0 || at_path.since.is_none())
+            {
                 at_path.since = Some(PathStart { at, version });
             }
         }
@@ -169,10 +177,6 @@ impl History<'_> {
     }
 }
 
-fn end_time(at_path: NodeAtPath) -> Timestamp {
-    at_path.until.unwrap_or(Timestamp(i64::MAX))
-}
-
 /// Returns up to [`MAX_NODES_PER_PATH`] nodes that lost a name just before or just after `time`. `lost`
 /// yields all such nodes in the order in which they lost it, possibly millions.
 fn nearest(lost: impl Iterator<Item = Result<NodeAtPath>>, time: Timestamp) -> Result<VecDeque<NodeAtPath>> {
@@ -185,7 +189,7 @@ fn nearest(lost: impl Iterator<Item = Result<NodeAtPath>>, time: Timestamp) -> R
         if near.len() > MAX_NODES_PER_PATH {
             near.pop_front();
         }
-        later_count += usize::from(end_time(at_path) > time);
+        later_count += usize::from(at_path.end() > time);
         if later_count == MAX_NODES_PER_PATH / 2 {
             break;
         }

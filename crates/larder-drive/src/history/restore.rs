@@ -1,15 +1,20 @@
 //! Restores an earlier state of a path. `state_to_restore` finds the state, and then `restore_to_occupied`
-//! handles an occupied path and `restore_to_vacant` a vacant path. Both delegate folder contents to `tree`.
+//! handles an occupied path and `restore_to_vacant` a vacant path. Both delegate folder contents to `tree` or
+//! `rollback`.
 
 use super::VersionEntry;
 use super::batches::set_content_op;
+use super::problems::Problems;
+use super::rollback::{FolderPair, Origin};
 use super::states::RestorePoint;
-use super::tree::{RestoreScope, TreeRestore};
-use crate::drive::copy::PastEntries;
-use crate::{Actor, Copier, CopyDepth, History};
+use super::tree::{Outcome, TreeRestore};
+use crate::{Actor, History};
 use larder_core::{DrivePath, Error, ErrorKind, Location, Node, NodeId, Result, Timestamp};
 use larder_store::Op;
-use larder_store::catalog::{Deleted, PAGE_SIZE, paginate};
+use larder_store::catalog::{Arrival, Deleted, PAGE_SIZE, Unlink, paginate};
+
+/// A time after all changes. The state at this time is the newest state.
+const END_OF_HISTORY: Timestamp = Timestamp(i64::MAX - 1);
 
 /// Result of [`History::restore`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,10 +23,14 @@ pub struct Restored {
     pub node: Node,
     /// The path of the restored node.
     pub path: DrivePath,
-    /// Number of descendants that were undeleted or reverted to earlier content.
-    pub descendants: u64,
-    /// Number of deleted descendants that were not restored.
+    /// Number of files and folders that came back, including the node itself.
+    pub recreated: u64,
+    /// Number of existing files that got their earlier content, including the node itself.
+    pub reverted: u64,
+    /// Number of descendants that stay deleted because they were deleted at other times.
     pub skipped: u64,
+    /// The descendants that could not be restored.
+    pub problems: Problems,
 }
 
 /// A state to restore.
@@ -43,23 +52,23 @@ impl History<'_> {
     /// A deleted folder is restored with the nodes that were deleted with it, either atomically or one by one
     /// just before, as `rm -r` does. It reappears atomically, regardless of its size.
     ///
-    /// With [`RestorePoint::At`], a folder's contents are rolled back to that time, even if the folder still
-    /// exists. Nodes deleted since then are restored, and files revert to their earlier content. Newer files
-    /// are kept, and files that were moved elsewhere stay there. Rolling back more than 100,000 changes in an
-    /// existing folder takes several commits. If `to` is given, an existing folder is instead copied there as
-    /// of that time, without duplicating any content.
+    /// With [`RestorePoint::At`], a folder is rolled back to that time, even if it still exists or is the root.
+    /// Every path that it had then gets its content back, or is listed in [`Restored::problems`]. Newer paths
+    /// are kept, and a node that has moved elsewhere stays there and is copied. Rolling back more than 100,000
+    /// changes in an existing folder takes several commits. If `to` is given, the state at that time is copied
+    /// there instead, without duplicating any content.
     ///
-    /// A file's state is written into the file that currently has the path, if there is one. A folder is
-    /// never merged into another node at its path. Set-id bits and capabilities are cleared (see
-    /// [`crate::privileges`]).
+    /// A file's state is written into the file that currently has the path, unless that is a different file
+    /// with other hard links. Set-id bits and capabilities are cleared (see [`crate::privileges`]).
     ///
     /// The idempotency key ([`Actor::op_id`]) is recorded by the final commit. After that, a repeated call
-    /// restores nothing, and returns the node currently at the path with member counts of zero. If only an
+    /// restores nothing, and returns the node currently at the path with counts of zero. If only an
     /// earlier commit succeeded, such as the commit of a copy, a repeated call may find the path taken.
     ///
     /// # Errors
-    /// `NotFound` if the state or the destination folder does not exist; `Exists` if the path is taken or the
-    /// folder has been moved elsewhere; `Locked`.
+    /// `NotFound` if the state or the destination folder does not exist; `Exists` if the path is taken, or if
+    /// a folder has been moved elsewhere and no time is given; `Invalid` if the content was only on a device;
+    /// `Locked`.
     pub fn restore(
         &self,
         actor: &Actor,
@@ -74,17 +83,43 @@ impl History<'_> {
         let _pin = self.commits.pin_snapshot();
         let op_id = actor.op_id;
         let actor = &restore_actor(actor);
+        let mut tree = TreeRestore::new(*self, actor);
+        if let RestorePoint::At(time) = point
+            && path.is_root()
+            && to.is_none()
+        {
+            let root = NodeId::ROOT;
+            tree.roll_back(
+                FolderPair { path: path.clone(), past: root, target: root, origin: Origin::Existing },
+                time,
+            )?;
+            return self.result(root, path.clone(), tree.finish(op_id)?);
+        }
         let state = self.state_to_restore(path, point)?;
+        // A copy of a folder is as expensive as any other, so it counts as the user's one large copy.
+        let is_folder_copy = to.is_some() && state.node.is_folder();
+        let _copy_lock = if is_folder_copy { Some(self.commits.lock_copies(actor)?) } else { None };
         let request = RestoreRequest { state: &state, point, path, to };
         let target = self.target(path, to)?;
-        let occupant = self.tree.lookup(target.0, &target.1).ok();
-        let mut tree = TreeRestore::new(*self, actor);
-        let id = match occupant {
-            Some(occupant) => self.restore_to_occupied(&mut tree, &request, &occupant)?,
-            None => self.restore_to_vacant(&mut tree, &request, target)?,
+        let id = match self.tree.lookup(target.0, &target.1) {
+            Ok(occupant) => self.restore_to_occupied(&mut tree, &request, target, &occupant)?,
+            Err(_) => self.restore_to_vacant(&mut tree, &request, target)?,
         };
-        let (descendants, skipped) = tree.finish(op_id)?;
-        Ok(Restored { node: self.tree.node(id)?, path: to.unwrap_or(path).clone(), descendants, skipped })
+        self.result(id, to.unwrap_or(path).clone(), tree.finish(op_id)?)
+    }
+
+    fn result(&self, id: NodeId, path: DrivePath, outcome: Outcome) -> Result<Restored> {
+        let Outcome { recreated, reverted, skipped, problems } = outcome;
+        Ok(Restored { node: self.tree.node(id)?, path, recreated, reverted, skipped, problems })
+    }
+
+    /// Checks that `state` is not an earlier version of a published file that can no longer be read.
+    pub(super) fn check_content_is_available(&self, state: &Node) -> Result<()> {
+        if self.commits.needs_host(state)? && self.catalog().node(state.id)?.content != state.content {
+            let message = "this version was only on the device that published it, and the server has no copy";
+            return Err(Error::invalid(message));
+        }
+        Ok(())
     }
 
     /// Returns the state of `path` that [`History::restore`] would restore.
@@ -92,13 +127,18 @@ impl History<'_> {
     /// # Errors
     /// `NotFound` if there is no such state; catalog errors.
     pub fn state_to_restore(&self, path: &DrivePath, point: RestorePoint) -> Result<VersionEntry> {
+        if let RestorePoint::At(time) = point
+            && let Some(state) = self.resolve_at(path, time)?
+        {
+            return Ok(state);
+        }
         let states = self.states_near(path, point)?;
         let state = match point {
             RestorePoint::Latest => states.into_versions().into_iter().rfind(|entry| entry.until.is_some()),
             RestorePoint::Version(number) => {
                 states.into_versions().into_iter().find(|entry| entry.number == number)
             }
-            RestorePoint::At(time) => states.current_at(time),
+            RestorePoint::At(_) => None,
         };
         state.ok_or_else(|| self.no_such_version(path, point))
     }
@@ -134,8 +174,7 @@ impl History<'_> {
         let request = RestoreRequest { state: &state, point: RestorePoint::Latest, path: &path, to };
         let mut tree = TreeRestore::new(*self, actor);
         let id = self.restore_to_vacant(&mut tree, &request, target)?;
-        let (descendants, skipped) = tree.finish(op_id)?;
-        Ok(Restored { node: self.tree.node(id)?, path, descendants, skipped })
+        self.result(id, path, tree.finish(op_id)?)
     }
 
     /// Returns true if a restore with the idempotency key of `actor` has already completed.
@@ -144,7 +183,7 @@ impl History<'_> {
     }
 
     fn previous_result(&self, path: DrivePath) -> Result<Restored> {
-        Ok(Restored { node: self.tree.resolve(&path)?, path, descendants: 0, skipped: 0 })
+        self.result(self.tree.resolve(&path)?.id, path, Outcome::default())
     }
 
     /// Returns the error for a missing version. It includes a hint if the file was moved to this path, and
@@ -160,7 +199,8 @@ impl History<'_> {
             let Some(name) = node.name else { return Ok(false) };
             let location = (node.parent, name);
             let mut arrivals = paginate(|last| self.catalog().arrivals(&location, last, PAGE_SIZE));
-            Ok(arrivals.any(|arrival| arrival.is_ok_and(|arrival| arrival.node == node.id)))
+            let is_move = |arrival: Arrival| arrival.node == node.id && arrival.version > 0;
+            Ok(arrivals.any(|arrival| arrival.is_ok_and(is_move)))
         };
         let hint = match was_moved() {
             Ok(true) => "; for its content before it was moved here, see the versions of its old path",
@@ -187,95 +227,116 @@ impl History<'_> {
         Ok((folder.id, name.clone()))
     }
 
-    /// Restores a state to a path that is taken.
+    /// Restores a state to the name `target`, which `occupant` has now.
     fn restore_to_occupied(
         &self,
         tree: &mut TreeRestore<'_>,
         request: &RestoreRequest<'_>,
+        target: Location,
         occupant: &Node,
     ) -> Result<NodeId> {
         let RestoreRequest { state, point, path, to } = *request;
-        if state.node.id == occupant.id && to.is_none() {
-            match point {
-                RestorePoint::At(time) if occupant.is_folder() => {
-                    tree.restore_descendants(occupant.id, RestoreScope::At(time))?
-                }
-                _ if state.until.is_some() => tree.restore_content(occupant.id, &state.node)?,
-                _ => {}
-            }
+        let is_same_node = state.node.id == occupant.id;
+        let is_same_kind = to.is_none() && state.node.kind == occupant.kind;
+        if is_same_kind
+            && occupant.is_folder()
+            && let RestorePoint::At(time) = point
+        {
+            let origin = Origin::Existing;
+            tree.roll_back(
+                FolderPair { path: path.clone(), past: state.node.id, target: occupant.id, origin },
+                time,
+            )?;
             return Ok(occupant.id);
         }
-        if to.is_none() && occupant.is_file() && state.node.is_file() {
-            tree.restore_content(occupant.id, &state.node)?;
+        if !is_same_kind || (occupant.is_folder() && !is_same_node) {
+            let location = to.unwrap_or(path);
+            return Err(Error::exists(format!("{location} already exists: choose another path with --to")));
+        }
+        if state.node.content == occupant.content {
             return Ok(occupant.id);
         }
-        let location = to.unwrap_or(path);
-        Err(Error::exists(format!("{location} already exists: choose another path with --to")))
+        self.check_content_is_available(&state.node)?;
+        tree.outcome.reverted += 1;
+        if let Some(op) = set_content_op(occupant, &state.node)
+            && (is_same_node || occupant.nlink == 1)
+        {
+            tree.batches.push(op)?;
+            return Ok(occupant.id);
+        }
+        // The occupant is a symlink, or its other hard links never had this content.
+        let id = self.catalog().new_id()?;
+        tree.batches.push(Op::Unlink { parent: target.0, name: target.1.clone(), mode: Unlink::File })?;
+        tree.copy(&state.node, id, target)?;
+        Ok(id)
     }
 
-    /// Restores a state to a path that is free.
+    /// Restores a state to the unused name `target`.
     fn restore_to_vacant(
         &self,
         tree: &mut TreeRestore<'_>,
         request: &RestoreRequest<'_>,
         target: Location,
     ) -> Result<NodeId> {
-        let RestoreRequest { state, point, path, to } = *request;
-        let id = state.node.id;
-        let current = self.catalog().node(id)?;
-        if current.nlink == 0 {
-            if current.is_folder() {
-                let scope = match point {
-                    RestorePoint::At(time) => RestoreScope::At(time),
-                    _ => self.deletion_run(&current)?,
-                };
-                tree.restore_folder(id, target, scope)?;
-            } else {
-                tree.push(Op::Undelete { node: id, to: target })?;
-                tree.restore_content(id, &state.node)?;
-            }
-            return Ok(id);
+        let RestoreRequest { state, point, to, .. } = *request;
+        let current = self.catalog().node(state.node.id)?;
+        let is_copy = to.is_some() && matches!(point, RestorePoint::At(_));
+        tree.outcome.recreated += 1;
+        if current.is_folder() {
+            return self.restore_folder(tree, request, &current, target);
         }
-        let time = match point {
-            RestorePoint::At(time) if current.is_folder() => Some(time),
-            _ => None,
-        };
-        if current.is_folder()
-            && (time.is_none() || to.is_none())
-            && let Some(new_path) = self.moved_to(state, path)
-        {
-            return Err(Error::exists(format!("{path} was moved to {new_path}: move it back from there")));
+        self.check_content_is_available(&state.node)?;
+        if !is_copy && current.nlink == 0 {
+            tree.undelete(&state.node, target)?;
+            return Ok(current.id);
         }
-        let is_link = |deletion: &Deleted| deletion.had_other_links && deletion.node == id;
-        let link = paginate(|last| self.catalog().deletions_at(&target, last, PAGE_SIZE))
-            .find(|deletion| deletion.as_ref().map_or(true, is_link))
-            .transpose()?;
-        if link.is_some() && set_content_op(&current, &state.node).is_none() {
-            // The file still exists under another name, with the same content.
-            let (parent, name) = target;
-            tree.push(Op::Link { node: id, parent, name })?;
-            return Ok(id);
+        if !is_copy && current.content == state.node.content && tree.was_hard_link(&target, current.id)? {
+            tree.batches.push(Op::Link { node: current.id, parent: target.0, name: target.1 })?;
+            return Ok(current.id);
         }
-        // The node lives elsewhere, or inside a deleted folder. Leave it there and restore a copy.
-        let copy = self.restore_copy(tree.actor(), id, target, time)?;
-        if copy.is_file() {
-            tree.restore_content(copy.id, &state.node)?;
-        }
-        Ok(copy.id)
+        // The file lives elsewhere, or inside a deleted folder. Leave it there.
+        let id = self.catalog().new_id()?;
+        tree.copy(&state.node, id, target)?;
+        Ok(id)
     }
 
-    /// Restores a node that still exists elsewhere by copying it, as of `time` if given.
-    pub(super) fn restore_copy(
+    /// Restores `folder` and its contents to the unused name `target`.
+    fn restore_folder(
         &self,
-        actor: &Actor,
-        source: NodeId,
-        to: Location,
-        time: Option<Timestamp>,
-    ) -> Result<Node> {
-        let past = time.map(|time| -> PastEntries<'_> {
-            Box::new(move |folder| Box::new(self.entries_at(folder, time)))
-        });
-        Copier::new(self.tree, self.commits, actor).for_restore(past).copy(source, CopyDepth::Infinity, to)
+        tree: &mut TreeRestore<'_>,
+        request: &RestoreRequest<'_>,
+        folder: &Node,
+        target: Location,
+    ) -> Result<NodeId> {
+        let RestoreRequest { state, point, path, to } = *request;
+        let is_deleted = folder.nlink == 0;
+        let (time, origin) = match point {
+            RestorePoint::At(time) if to.is_some() => (time, Origin::Copy),
+            RestorePoint::At(time) if is_deleted => (time, Origin::Undeleted),
+            RestorePoint::At(time) => (time, Origin::Recreated),
+            _ if is_deleted => {
+                tree.restore_folder(folder.id, target, self.deletion_run(folder)?)?;
+                return Ok(folder.id);
+            }
+            _ => match self.moved_to(state, path) {
+                Some(new_path) => {
+                    let message = format!("{path} was moved to {new_path}: move it back from there");
+                    return Err(Error::exists(message));
+                }
+                // The folder is inside a deleted folder. Leave it there.
+                None => (END_OF_HISTORY, Origin::Copy),
+            },
+        };
+        let id = if origin == Origin::Undeleted { folder.id } else { self.catalog().new_id()? };
+        tree.batches.hide_folder(id, target.clone(), time);
+        if origin == Origin::Undeleted {
+            tree.undelete(folder, target)?;
+        } else {
+            tree.copy(folder, id, target)?;
+        }
+        let path = to.unwrap_or(path).clone();
+        tree.roll_back(FolderPair { path, past: folder.id, target: id, origin }, time)?;
+        Ok(id)
     }
 }
 

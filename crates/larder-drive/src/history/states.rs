@@ -52,14 +52,6 @@ impl StateWindow {
         self.states
     }
 
-    /// Returns the state that was current at `time`. If two states seem to overlap, returns the one that
-    /// ended first, because the other one replaced it.
-    pub(super) fn current_at(self, time: Timestamp) -> Option<VersionEntry> {
-        self.into_sorted()
-            .into_iter()
-            .find(|state| state.since <= time && state.until.is_none_or(|until| until > time))
-    }
-
     /// Returns the states for display: sorted by end time, numbered, and with duplicates merged. A merged
     /// entry also spans the time during which its node was elsewhere, so do not use this list for lookups by
     /// time.

@@ -2,10 +2,11 @@
 //! emptied it first, `deletion_run` works out which deletions belong together.
 
 use super::batches::{RestoreBatches, set_content_op, unfinished_restore};
+use super::problems::Problems;
 use crate::{Actor, History};
-use larder_core::{Error, Location, MINUTE_NS, Name, Node, NodeId, OpId, Result, Timestamp, existing};
+use larder_core::{Error, Location, MINUTE_NS, Node, NodeId, OpId, Result, Timestamp, existing};
 use larder_store::Op;
-use larder_store::catalog::{Deleted, PAGE_SIZE, paginate};
+use larder_store::catalog::{Deleted, NewNode, PAGE_SIZE, XattrMode, paginate};
 
 /// Deletions at most this many nanoseconds apart count as one operation. `rm -r` deletes children first, and
 /// a busy disk may slow it down. Restoring too much does less harm than restoring too little.
@@ -16,8 +17,6 @@ const SAME_DELETION_NS: i64 = MINUTE_NS;
 pub(super) enum RestoreScope {
     /// Nodes that were deleted between these two times, inclusive.
     Between(Timestamp, Timestamp),
-    /// Nodes that existed at this time, with the content that they had then.
-    At(Timestamp),
     /// Nodes that were deleted at or after this time. Used to complete an earlier restore that did not
     /// finish.
     Resume(Timestamp),
@@ -26,7 +25,7 @@ pub(super) enum RestoreScope {
 impl RestoreScope {
     /// Returns the earliest deletion time that this scope can match.
     fn start(self) -> Timestamp {
-        let (RestoreScope::Between(start, _) | RestoreScope::At(start) | RestoreScope::Resume(start)) = self;
+        let (RestoreScope::Between(start, _) | RestoreScope::Resume(start)) = self;
         start
     }
 }
@@ -82,45 +81,43 @@ impl History<'_> {
     }
 }
 
+/// What a restore has done.
+#[derive(Debug, Default)]
+pub(super) struct Outcome {
+    /// Number of files and folders that came back.
+    pub(super) recreated: u64,
+    /// Number of existing files that got their earlier content.
+    pub(super) reverted: u64,
+    /// Number of nodes that stay deleted because they were deleted at other times.
+    pub(super) skipped: u64,
+    pub(super) problems: Problems,
+}
+
 /// A restore in progress.
 pub(super) struct TreeRestore<'a> {
-    history: History<'a>,
-    batches: RestoreBatches<'a>,
-    /// Deleted hard links, each with the state to restore.
-    links: Vec<(Deleted, Node)>,
-    restored: u64,
-    skipped: u64,
+    pub(super) history: History<'a>,
+    pub(super) batches: RestoreBatches<'a>,
+    /// Removed hard links, each with the state to restore.
+    pub(super) links: Vec<(Location, Node)>,
+    pub(super) outcome: Outcome,
 }
 
 impl<'a> TreeRestore<'a> {
     pub(super) fn new(history: History<'a>, actor: &'a Actor) -> Self {
-        Self {
-            history,
-            batches: RestoreBatches::new(history.commits, actor),
-            links: Vec::new(),
-            restored: 0,
-            skipped: 0,
-        }
+        let batches = RestoreBatches::new(history.commits, actor);
+        Self { history, batches, links: Vec::new(), outcome: Outcome::default() }
     }
 
-    pub(super) fn actor(&self) -> &'a Actor {
-        self.batches.actor()
-    }
-
-    pub(super) fn push(&mut self, op: Op) -> Result<()> {
-        self.batches.push(op)
-    }
-
-    /// Commits the remaining operations, with the idempotency key of the restore. Returns how many
-    /// descendants were restored, and how many stay deleted.
-    pub(super) fn finish(self, op_id: Option<OpId>) -> Result<(u64, u64)> {
+    /// Commits the remaining operations, with the idempotency key of the restore.
+    pub(super) fn finish(mut self, op_id: Option<OpId>) -> Result<Outcome> {
         self.batches.finish(op_id)?;
-        Ok((self.restored, self.skipped))
+        Ok(self.outcome)
     }
 
     /// Restores a deleted folder to the location `to`, with the descendants that `scope` selects.
     pub(super) fn restore_folder(&mut self, folder: NodeId, to: Location, scope: RestoreScope) -> Result<()> {
-        self.batches.restore_folder(folder, to, scope.start())?;
+        self.batches.hide_folder(folder, to.clone(), scope.start());
+        self.batches.push(Op::Undelete { node: folder, to })?;
         self.restore_descendants(folder, scope)
     }
 
@@ -138,26 +135,16 @@ impl<'a> TreeRestore<'a> {
         scope.map_or(Ok(()), |scope| self.restore_descendants(deletion.node, scope))
     }
 
-    /// Gives a file the content of `state`.
-    pub(super) fn restore_content(&mut self, file: NodeId, state: &Node) -> Result<()> {
-        let current = self.history.catalog().node(file)?;
-        set_content_op(&current, state).map_or(Ok(()), |op| self.batches.push(op))
-    }
-
     /// Restores the descendants of the given folder that `scope` selects.
-    pub(super) fn restore_descendants(&mut self, root: NodeId, scope: RestoreScope) -> Result<()> {
+    fn restore_descendants(&mut self, root: NodeId, scope: RestoreScope) -> Result<()> {
         let mut folders = vec![root];
         while let Some(folder) = folders.pop() {
             match scope {
-                RestoreScope::At(time) => {
-                    self.revert_current_files(folder, time, &mut folders)?;
-                    self.restore_deleted_since(folder, time, &mut folders)?;
-                }
                 RestoreScope::Between(start, end) => {
                     // Entries that are still present came back with the folder, which was deleted atomically.
                     // In that case, earlier deletions were separate operations.
                     let present = self.count_entries(folder)?;
-                    self.restored += present;
+                    self.outcome.recreated += present;
                     self.restore_deleted_between(
                         folder,
                         (present == 0).then_some((start, end)),
@@ -167,7 +154,7 @@ impl<'a> TreeRestore<'a> {
                 RestoreScope::Resume(start) => {
                     for entry in self.history.tree.entries(folder) {
                         let node = entry?.node;
-                        self.restored += 1;
+                        self.outcome.recreated += 1;
                         folders.extend(node.is_folder().then_some(node.id));
                     }
                     let time = (start, Timestamp(i64::MAX));
@@ -180,58 +167,6 @@ impl<'a> TreeRestore<'a> {
 
     fn count_entries(&self, folder: NodeId) -> Result<u64> {
         self.history.tree.entries(folder).try_fold(0, |count, entry| entry.map(|_| count + 1))
-    }
-
-    /// Reverts the folder's current files to the content that their names had at `time`, even if that content
-    /// belonged to a different file.
-    fn revert_current_files(
-        &mut self,
-        folder: NodeId,
-        time: Timestamp,
-        folders: &mut Vec<NodeId>,
-    ) -> Result<()> {
-        for entry in self.history.tree.entries(folder) {
-            let entry = entry?;
-            let Some(earlier) = self.history.state_at(folder, &entry.name, time)? else { continue };
-            if entry.node.is_folder() {
-                folders.extend((earlier.node.id == entry.node.id).then_some(entry.node.id));
-            } else if let Some(op) = set_content_op(&entry.node, &earlier.node) {
-                self.restored += 1;
-                self.batches.push(op)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Restores nodes that had their names at `time` and were deleted from the folder since.
-    fn restore_deleted_since(
-        &mut self,
-        folder: NodeId,
-        time: Timestamp,
-        folders: &mut Vec<NodeId>,
-    ) -> Result<()> {
-        let history = self.history;
-        let mut to_restore = Vec::new();
-        let mut skipped = 0;
-        let mut earlier: Option<(Name, Option<Node>)> = None;
-        history.for_each_deleted(folder, |deletion, _| {
-            skipped += 1;
-            if earlier.as_ref().is_none_or(|(name, _)| *name != deletion.name) {
-                let state = history.state_at(folder, &deletion.name, time)?;
-                earlier = Some((deletion.name.clone(), state.map(|state| state.node)));
-            }
-            if let Some((_, state)) = &mut earlier
-                && let Some(state) = state.take_if(|state| state.id == deletion.node && deletion.at > time)
-            {
-                to_restore.push((deletion, state));
-            }
-            Ok(())
-        })?;
-        for (deletion, state) in to_restore {
-            skipped -= u64::from(self.restore_name(deletion, state, folders)?);
-        }
-        self.skipped += skipped;
-        Ok(())
     }
 
     /// Restores the nodes that were deleted from the folder during the time range `time_range`, using the
@@ -258,7 +193,7 @@ impl<'a> TreeRestore<'a> {
         for (deletion, node) in to_restore {
             skipped -= u64::from(self.restore_name(deletion, node, folders)?);
         }
-        self.skipped += skipped;
+        self.outcome.skipped += skipped;
         Ok(())
     }
 
@@ -267,52 +202,69 @@ impl<'a> TreeRestore<'a> {
         if existing(self.history.catalog().lookup(deletion.parent, &deletion.name))?.is_some() {
             return Ok(false);
         }
-        self.restored += 1;
+        self.outcome.recreated += 1;
+        let to = (deletion.parent, deletion.name);
         if deletion.had_other_links {
-            self.links.push((deletion, state));
+            self.links.push((to, state));
             return Ok(true);
         }
-        folders.extend(state.is_folder().then_some(deletion.node));
-        self.undelete(deletion, &state)?;
+        folders.extend(state.is_folder().then_some(state.id));
+        self.undelete(&state, to)?;
         Ok(true)
     }
 
-    fn undelete(&mut self, deletion: Deleted, state: &Node) -> Result<()> {
-        self.batches.push(Op::Undelete { node: deletion.node, to: (deletion.parent, deletion.name) })?;
-        self.restore_content(deletion.node, state)
+    /// Undeletes the node of `state`, and gives it the content of that state.
+    pub(super) fn undelete(&mut self, state: &Node, to: Location) -> Result<()> {
+        let current = self.history.catalog().node(state.id)?;
+        self.batches.push(Op::Undelete { node: state.id, to })?;
+        set_content_op(&current, state).map_or(Ok(()), |op| self.batches.push(op))
     }
 
-    /// Restores deleted hard links. Runs last, once it is known which of their files exist.
-    fn restore_links(&mut self) -> Result<()> {
+    /// Creates node `id` as a copy of `state`, without the members of a folder. The copy keeps the ACLs, and on
+    /// a server also the owner, because a different owner might gain access to private data. A device cannot
+    /// choose the owner.
+    pub(super) fn copy(&mut self, state: &Node, id: NodeId, (parent, name): Location) -> Result<()> {
+        let catalog = self.history.catalog();
+        let actor = self.batches.actor();
+        let is_device = self.history.commits.has_outbox();
+        let (uid, gid) = if is_device { (actor.uid, actor.gid) } else { (state.uid, state.gid) };
+        let Node { kind, mode, mtime, .. } = *state;
+        let content = state.content.clone();
+        let node = NewNode { id, kind, mode, uid, gid, content, mtime: Some(mtime), draft: false };
+        self.batches.push(Op::Create { parent, name, node: Box::new(node) })?;
+        for name in catalog.xattrs(state.id)? {
+            // The attribute may have been removed since it was listed.
+            if let Some(value) = existing(catalog.xattr(state.id, &name))? {
+                self.batches.push(Op::SetXattr {
+                    node: id,
+                    name,
+                    value: Some(value),
+                    mode: XattrMode::Any,
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Restores removed hard links. Runs last, once it is known which of their files exist.
+    pub(super) fn restore_links(&mut self) -> Result<()> {
         let mut links = std::mem::take(&mut self.links);
         if links.is_empty() {
             return Ok(());
         }
         self.batches.commit_pending()?;
-        links.sort_by_key(|(deletion, _)| deletion.node);
+        links.sort_by_key(|(_, state)| state.id);
         let mut undeleted = None;
-        for (deletion, state) in links {
-            let current = self.history.catalog().node(deletion.node)?;
-            if undeleted == Some(current.id)
-                || (current.nlink > 0 && set_content_op(&current, &state).is_none())
-            {
-                self.batches.push(Op::Link {
-                    node: current.id,
-                    parent: deletion.parent,
-                    name: deletion.name,
-                })?;
+        for (to, state) in links {
+            let current = self.history.catalog().node(state.id)?;
+            if undeleted == Some(current.id) || (current.nlink > 0 && current.content == state.content) {
+                self.batches.push(Op::Link { node: current.id, parent: to.0, name: to.1 })?;
             } else if current.nlink == 0 {
                 undeleted = Some(current.id);
-                self.undelete(deletion, &state)?;
+                self.undelete(&state, to)?;
             } else {
-                // The file's other links have newer content, which must be kept, so restore a copy.
-                let copy = self.history.restore_copy(
-                    self.actor(),
-                    current.id,
-                    (deletion.parent, deletion.name),
-                    None,
-                )?;
-                self.restore_content(copy.id, &state)?;
+                // The file's other links have newer content, which must be kept.
+                self.copy(&state, self.history.catalog().new_id()?, to)?;
             }
         }
         Ok(())

@@ -5,10 +5,12 @@ mod bulk;
 mod clock;
 mod frequent_saves;
 mod large;
+mod model;
 mod past;
 mod point_in_time;
 mod properties;
 mod purged;
+mod undo;
 
 use larder_core::{DrivePath, Error, ErrorKind, Name, NodeId, OpId, Result, Timestamp};
 use larder_drive::{
@@ -172,7 +174,7 @@ fn restores_a_folder_with_the_entries_deleted_alongside_it() {
     f.advance_secs(24 * 3600);
     let restored = f.restore("/g", RestorePoint::Latest, None).expect("the path is restored");
     assert_eq!(f.tree(), before, "nodes deleted a week before are not restored");
-    assert_eq!((restored.descendants, restored.skipped), (6, 2));
+    assert_eq!((restored.recreated, restored.skipped), (7, 2));
     assert_eq!(f.deleted("/g"), ["old"]);
     assert_eq!(f.deleted("/g/h"), ["old"]);
 }
@@ -294,7 +296,8 @@ fn restore_with_an_idempotency_key_applies_once() {
     f.rm("/a");
     let deletion = f.drive.history().find_deletion(file).expect("it is deleted");
     let undelete = || f.drive.history().undelete(&actor(2), &deletion, None).expect("the file is restored");
-    assert_eq!(undelete(), undelete());
+    let (first, second) = (undelete(), undelete());
+    assert_eq!((first.node, first.recreated, second.recreated), (second.node, 1, 0));
 }
 
 #[test]

@@ -2,16 +2,16 @@
 
 use super::{Fixture, SECOND, path};
 use larder_core::{ErrorKind, Timestamp};
-use larder_drive::{BulkRestore, DeletionFilter};
+use larder_drive::{BulkRestore, ChangeFilter};
 use larder_testkit::scaled;
 use std::time::{Duration, Instant};
 
-fn by_user(user: &str) -> DeletionFilter {
-    DeletionFilter { user: Some(user.to_owned()), ..DeletionFilter::default() }
+fn by_user(user: &str) -> ChangeFilter {
+    ChangeFilter { user: Some(user.to_owned()), ..ChangeFilter::default() }
 }
 
 impl Fixture {
-    fn deleted_paths(&self, filter: &DeletionFilter) -> Vec<String> {
+    fn deleted_paths(&self, filter: &ChangeFilter) -> Vec<String> {
         let mut paths = Vec::new();
         let mut before = None;
         loop {
@@ -23,14 +23,18 @@ impl Fixture {
         }
     }
 
-    fn restore_matching(&self, filter: &DeletionFilter) -> BulkRestore {
+    fn restore_matching(&self, filter: &ChangeFilter) -> BulkRestore {
         self.advance_secs(1);
-        self.drive.history().undelete_selected(&self.actor, filter).expect("the files are restored")
+        let history = self.drive.history();
+        let found = history.newest_deleted(filter, None, 100_000).expect("the history is readable");
+        // Oldest first, because the last deletion of a path wins.
+        let deletions = found.into_iter().rev().map(|found| found.entry.deletion).collect();
+        history.undelete_many(&self.actor, deletions).expect("the files are restored")
     }
 }
 
 #[test]
-fn restores_all_deletions_by_a_user_and_can_undo_it() {
+fn finds_and_restores_the_deletions_of_a_user_and_can_revert_that() {
     let mut f = Fixture::new();
     f.mkdir("/a");
     f.mkdir("/a/b");
@@ -51,31 +55,29 @@ fn restores_all_deletions_by_a_user_and_can_undo_it() {
     f.put("/4", "again");
     f.rm("/4");
     assert_eq!(f.deleted_paths(&by_user("ann")), ["/4", "/a", "/4"]);
-    assert_eq!(
-        f.deleted_paths(&DeletionFilter { device: Some("phone".to_owned()), ..by_user("ben") }),
-        ["/5"]
-    );
-    assert_eq!(f.deleted_paths(&DeletionFilter { path: path("/a"), ..DeletionFilter::default() }), ["/a"]);
+    assert_eq!(f.deleted_paths(&ChangeFilter { device: Some("phone".to_owned()), ..by_user("ben") }), ["/5"]);
+    assert_eq!(f.deleted_paths(&ChangeFilter { path: path("/a"), ..ChangeFilter::default() }), ["/a"]);
     let since = Some(Timestamp(3600 * SECOND));
-    assert_eq!(f.deleted_paths(&DeletionFilter { since, ..DeletionFilter::default() }), ["/4", "/a", "/4"]);
+    assert_eq!(f.deleted_paths(&ChangeFilter { since, ..ChangeFilter::default() }), ["/4", "/a", "/4"]);
 
     let deleted = f.tree();
     let restored = f.restore_matching(&by_user("ann"));
     let mut paths: Vec<String> = restored.paths.iter().map(ToString::to_string).collect();
     paths.sort_unstable();
-    // `/a/early` was deleted long before its folder, so it is restored separately.
-    assert_eq!(paths, ["/4", "/a", "/a/early"]);
-    assert_eq!((restored.descendants, restored.problems.len()), (4, 0));
+    // `/a/early` was deleted long before its folder, so it stays deleted.
+    assert_eq!(paths, ["/4", "/a"]);
+    assert_eq!((restored.descendants, restored.problems.count), (4, 1), "`/4` was deleted twice");
     let mut expected = before;
     expected.remove("/5");
+    expected.remove("/a/early");
     expected.insert("/4".to_owned(), Some("again".to_owned()));
     assert_eq!(f.tree(), expected);
 
     f.advance_secs(1);
-    assert_eq!(f.drive.history().undo_bulk_restore(&f.actor).expect("the files are deleted again"), 2);
+    assert_eq!(f.drive.history().revert_last_undo(&f.actor).expect("the files are deleted again").removed, 2);
     assert_eq!(f.tree(), deleted);
     assert_eq!(
-        f.drive.history().undo_bulk_restore(&f.actor).expect_err("there is nothing left to undo").kind(),
+        f.drive.history().revert_last_undo(&f.actor).expect_err("there is nothing left to undo").kind(),
         ErrorKind::NotFound
     );
 }
@@ -88,16 +90,13 @@ fn one_failure_does_not_block_other_restores() {
         f.rm(file);
     }
     f.put("/2", "new");
-    let found = f
-        .drive
-        .history()
-        .newest_deleted(&DeletionFilter::default(), None, 9)
-        .expect("the history is readable");
+    let found =
+        f.drive.history().newest_deleted(&ChangeFilter::default(), None, 9).expect("the history is readable");
     let deletions = found.into_iter().map(|found| found.entry.deletion).collect();
     let restored =
         f.drive.history().undelete_many(&f.actor, deletions).expect("the other files are restored");
-    let [(problem, error)] = &restored.problems[..] else { panic!("{restored:?}") };
-    assert_eq!((problem.to_string().as_str(), error.kind()), ("/2", ErrorKind::Exists));
+    let [problem] = &restored.problems.listed[..] else { panic!("{restored:?}") };
+    assert_eq!((problem.path.to_string().as_str(), problem.code.as_str()), ("/2", "exists"));
     let contents: Vec<Option<String>> = f.tree().into_values().collect();
     assert_eq!(contents, ["old", "new", "old"].map(|text| Some(text.to_owned())));
 }

@@ -42,7 +42,7 @@ fn large_restore_uses_small_commits_and_appears_atomically() {
     let restored = f.restore("/big", RestorePoint::Latest, None).expect("the path is restored");
     drop(subscription);
     assert_eq!(f.tree(), before);
-    assert_eq!((restored.descendants, restored.skipped), ((FOLDERS * (FILES + 1)) as u64, 0));
+    assert_eq!((restored.recreated - 1, restored.skipped), ((FOLDERS * (FILES + 1)) as u64, 0));
     let commits = std::mem::take(&mut *commits.lock());
     let ((_, is_visible), steps) = commits.split_last().expect("there were commits");
     assert!(*is_visible && steps.len() >= FOLDERS * FILES / 1000, "{commits:?}");
@@ -65,7 +65,7 @@ fn canceled_restore_stays_hidden_and_can_be_retried() {
     assert_eq!(f.drive.resolve(&path("/big")).expect_err("not restored").kind(), ErrorKind::NotFound);
     assert_eq!(f.deleted("/"), ["big"]);
     f.advance_secs(24 * 3600);
-    let restored = [(); 2].map(|()| restore().expect("the path is restored").descendants);
+    let restored = [(); 2].map(|()| restore().expect("the path is restored").recreated.saturating_sub(1));
     assert_eq!(restored, [(FOLDERS * (FILES + 1)) as u64, 0], "the second time, nothing is left to do");
     assert_eq!(f.tree(), before);
     assert!(
@@ -106,6 +106,6 @@ fn folder_survives_a_failed_rollback() {
     assert_eq!(deleted(), 0, "it is hidden");
     drive.retention().purge_history().expect("the history is purged");
     assert_eq!(deleted(), 1);
-    assert_eq!(restore().expect("the path is restored").descendants, MEMBERS as u64);
+    assert_eq!(restore().expect("the path is restored").recreated, 1 + MEMBERS as u64);
     assert_eq!(drive.tree().list(big, None, usize::MAX).expect("the folder is listed").len(), MEMBERS);
 }

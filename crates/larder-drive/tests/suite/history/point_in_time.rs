@@ -7,7 +7,7 @@ use larder_store::catalog::{Attrs, NodeTimes, Replace, Unlink, XattrMode};
 use larder_store::{Durability, Op};
 
 impl Fixture {
-    fn replace(&self, from: &str, to: &str) {
+    pub(super) fn replace(&self, from: &str, to: &str) {
         self.advance_secs(1);
         let from = self.location(from);
         let to = Destination { replace: Replace::Posix, ..self.location(to).into() };
@@ -27,7 +27,7 @@ impl Fixture {
             .expect("the change is committed");
     }
 
-    fn id(&self, text: &str) -> NodeId {
+    pub(super) fn id(&self, text: &str) -> NodeId {
         self.drive.resolve(&path(text)).expect("path exists").id
     }
 
@@ -167,7 +167,7 @@ fn all_hard_links_are_restored_with_their_folder() {
         assert_eq!(f.deleted("/d/sub"), ["c"]);
         let point = if is_by_time { RestorePoint::At(then) } else { RestorePoint::Latest };
         let restored = f.restore("/d", point, None).expect("the path is restored");
-        assert_eq!((restored.descendants, restored.skipped), (5, 0));
+        assert_eq!((restored.recreated, restored.skipped), (6, 0));
         assert_eq!(f.tree(), before);
         let ids = ["/d/a", "/d/b", "/d/sub/c"].map(|name| f.id(name));
         assert_eq!(ids, [ids[0]; 3]);
@@ -223,4 +223,31 @@ fn a_file_outlives_the_folder_of_its_other_hard_link() {
     assert_eq!(f.deleted("/"), ["b"], "the folder was deleted 40 days ago, the file 20");
     f.restore("/b", RestorePoint::Latest, None).expect("the path is restored");
     assert_eq!(f.tree(), [("/b".to_owned(), Some("one".to_owned()))].into());
+}
+
+#[test]
+fn a_folder_is_restored_after_its_files_were_overwritten_and_renamed() {
+    let f = Fixture::new();
+    f.mkdir("/d");
+    f.mkdir("/d/sub");
+    for file in ["/d/a", "/d/b", "/d/sub/c", "/d/link", "/d/taken", "/outside"] {
+        f.put(file, file);
+    }
+    let then = f.drive.now();
+    let mut expected = f.tree();
+    f.put("/d/a", "encrypted");
+    f.mv("/d/a", "/d/a.locked");
+    f.put("/d/b", "encrypted");
+    f.rm("/d/sub");
+    f.mkdir("/d/sub");
+    f.rm("/d/link");
+    f.link("/outside", "/d/link");
+    f.rm("/d/taken");
+    f.mkdir("/d/taken");
+    let restored = f.restore("/d", RestorePoint::At(then), None).expect("the folder is restored");
+    expected.insert("/d/a.locked".into(), Some("encrypted".into()));
+    expected.insert("/d/taken".into(), None);
+    assert_eq!(f.tree(), expected);
+    assert_eq!((restored.recreated, restored.reverted, restored.problems.count), (3, 1, 1));
+    assert_eq!(restored.problems.listed[0].path, path("/d/taken"));
 }

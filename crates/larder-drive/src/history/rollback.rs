@@ -1,0 +1,217 @@
+//! Returns the contents of a folder to an earlier time, by comparing the past tree with the present tree path
+//! by path. Afterwards, every path of that time has its content or is reported as a problem. Newer paths stay.
+
+use super::batches::set_content_op;
+use super::tree::TreeRestore;
+use larder_core::{DrivePath, Error, ErrorKind, Location, Node, NodeId, Result, Timestamp, existing};
+use larder_store::Op;
+use larder_store::catalog::{PAGE_SIZE, Unlink, paginate};
+use std::collections::HashSet;
+
+/// Where the folder that receives a past folder's entries comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// The folder is in the tree. It keeps its newer entries.
+    Existing,
+    /// The folder comes back from the history with the entries that it had when it was deleted. Newer entries
+    /// stay deleted.
+    Undeleted,
+    /// The folder is new, because the original has moved elsewhere or is inside a deleted folder.
+    Recreated,
+    /// The folder is part of a copy, which takes nothing out of the history.
+    Copy,
+}
+
+/// A folder of the past, and the folder that receives its entries. They may be the same node.
+pub(super) struct FolderPair {
+    pub(super) path: DrivePath,
+    pub(super) past: NodeId,
+    pub(super) target: NodeId,
+    pub(super) origin: Origin,
+}
+
+struct Rollback<'r, 'a> {
+    restore: &'r mut TreeRestore<'a>,
+    time: Timestamp,
+    /// The folders that have not been compared yet.
+    pending: Vec<FolderPair>,
+    /// The files that have been undeleted. A second name of such a file is a hard link.
+    undeleted: HashSet<NodeId>,
+}
+
+impl TreeRestore<'_> {
+    /// Gives `root.target` the descendants that `root.past` had at `time`.
+    pub(super) fn roll_back(&mut self, root: FolderPair, time: Timestamp) -> Result<()> {
+        if time < self.history.start() {
+            let message =
+                "the history does not go back that far, so files that changed soon after are missing";
+            self.outcome.problems.add(root.path.clone(), Error::not_found(message))?;
+        }
+        let mut rollback = Rollback { restore: self, time, pending: vec![root], undeleted: HashSet::new() };
+        while let Some(folder) = rollback.pending.pop() {
+            rollback.compare_folder(&folder)?;
+        }
+        self.restore_links()
+    }
+
+    /// Returns true if the name `at` was removed from `file` while the file had other hard links.
+    pub(super) fn was_hard_link(&self, at: &Location, file: NodeId) -> Result<bool> {
+        for deletion in paginate(|last| self.history.catalog().deletions_at(at, last, PAGE_SIZE)) {
+            let deletion = deletion?;
+            if deletion.had_other_links && deletion.node == file {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl Rollback<'_, '_> {
+    fn compare_folder(&mut self, folder: &FolderPair) -> Result<()> {
+        let history = self.restore.history;
+        if folder.origin == Origin::Existing && self.exposes_private_files(folder)? {
+            let error = Error::denied("the folder was private, but the folder that has its path now is not");
+            return self.restore.outcome.problems.add(folder.path.clone(), error);
+        }
+        if folder.origin == Origin::Undeleted {
+            for entry in history.tree.entries(folder.target) {
+                let name = entry?.name;
+                if history.state_at(folder.past, &name, self.time)?.is_none() {
+                    self.restore.outcome.skipped += 1;
+                    self.restore.batches.push(Op::Unlink {
+                        parent: folder.target,
+                        name,
+                        mode: Unlink::Tree,
+                    })?;
+                }
+            }
+        }
+        for entry in history.entries_at(folder.past, self.time) {
+            let entry = entry?;
+            let at = (folder.target, entry.name);
+            let present = match folder.origin {
+                Origin::Existing | Origin::Undeleted => existing(history.catalog().lookup(at.0, &at.1))?,
+                Origin::Recreated | Origin::Copy => None,
+            };
+            match present {
+                Some(present) => self.compare_entry(folder, at, &present, entry.node)?,
+                None => match self.check_recreatable(folder, &at, &entry.node) {
+                    Ok(()) => self.recreate(folder, at, entry.node)?,
+                    Err(error) => self.restore.outcome.problems.add(folder.path.join(at.1), error)?,
+                },
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns true if other users of the machine could not enter the past folder, but could read its files in
+    /// the different folder that has its path now.
+    fn exposes_private_files(&self, folder: &FolderPair) -> Result<bool> {
+        if folder.past == folder.target {
+            return Ok(false);
+        }
+        let catalog = self.restore.history.catalog();
+        let (past, present) = (catalog.node(folder.past)?, catalog.node(folder.target)?);
+        let is_private = |folder: &Node| folder.mode & 0o001 == 0;
+        Ok(is_private(&past) && (!is_private(&present) || past.uid != present.uid))
+    }
+
+    /// Checks that the unused name `at` can get its earlier `state`.
+    fn check_recreatable(&self, folder: &FolderPair, at: &Location, state: &Node) -> Result<()> {
+        let history = self.restore.history;
+        if folder.origin == Origin::Existing {
+            let undelete = Op::Undelete { node: state.id, to: at.clone() };
+            history.commits.check_locks(self.restore.batches.actor(), &[undelete])?;
+        }
+        history.check_content_is_available(state)
+    }
+
+    /// Compares the node `present`, which has the name `at` now, with the `state` that the name had then.
+    fn compare_entry(
+        &mut self,
+        folder: &FolderPair,
+        at: Location,
+        present: &Node,
+        state: Node,
+    ) -> Result<()> {
+        let is_visible = folder.origin == Origin::Existing;
+        let is_same = present.kind == state.kind && present.content == state.content;
+        let path = folder.path.join(at.1.clone());
+        if is_same {
+            self.restore.outcome.recreated += u64::from(!is_visible);
+            if present.is_folder() {
+                self.pending.push(FolderPair {
+                    path,
+                    past: state.id,
+                    target: present.id,
+                    origin: folder.origin,
+                });
+            }
+            return Ok(());
+        }
+        let mode = if present.is_folder() { Unlink::Tree } else { Unlink::File };
+        // Writing into a file with other hard links would change those paths too, so replace the name instead.
+        let change = match set_content_op(present, &state) {
+            Some(op) if present.nlink == 1 => op,
+            _ => Op::Unlink { parent: at.0, name: at.1.clone(), mode },
+        };
+        if is_visible && let Err(error) = self.check_replaceable(present, &state, &change) {
+            return self.restore.outcome.problems.add(path, error);
+        }
+        if matches!(change, Op::Unlink { .. }) {
+            self.restore.batches.push(change)?;
+            return self.recreate(folder, at, state);
+        }
+        self.restore.batches.push(change)?;
+        if is_visible {
+            self.restore.outcome.reverted += 1;
+        } else {
+            self.restore.outcome.recreated += 1;
+        }
+        Ok(())
+    }
+
+    /// Checks that `present` may give way to `state` through the operation `change`.
+    fn check_replaceable(&self, present: &Node, state: &Node, change: &Op) -> Result<()> {
+        if present.is_folder() {
+            return Err(Error::exists("a folder has this path now"));
+        }
+        if present.draft {
+            return Err(Error::new(ErrorKind::Locked, "a new file is being written to this path"));
+        }
+        let history = self.restore.history;
+        history.commits.check_locks(self.restore.batches.actor(), std::slice::from_ref(change))?;
+        history.check_content_is_available(state)
+    }
+
+    /// Gives the unused name `at` its earlier `state`. A deleted node is undeleted, which keeps its share links
+    /// and stars. A node that still exists stays where it is, and is copied.
+    fn recreate(&mut self, folder: &FolderPair, at: Location, state: Node) -> Result<()> {
+        let catalog = self.restore.history.catalog();
+        let is_copy = folder.origin == Origin::Copy;
+        let is_deleted = !is_copy && catalog.node(state.id)?.nlink == 0;
+        self.restore.outcome.recreated += 1;
+        if state.is_folder() {
+            let path = folder.path.join(at.1.clone());
+            let (target, origin) = if is_deleted {
+                self.restore.undelete(&state, at)?;
+                (state.id, Origin::Undeleted)
+            } else {
+                let id = catalog.new_id()?;
+                self.restore.copy(&state, id, at)?;
+                (id, if is_copy { Origin::Copy } else { Origin::Recreated })
+            };
+            self.pending.push(FolderPair { path, past: state.id, target, origin });
+            return Ok(());
+        }
+        if is_deleted && self.undeleted.insert(state.id) {
+            return self.restore.undelete(&state, at);
+        }
+        let past_name = (folder.past, at.1.clone());
+        if is_deleted || (!is_copy && self.restore.was_hard_link(&past_name, state.id)?) {
+            self.restore.links.push((at, state));
+            return Ok(());
+        }
+        self.restore.copy(&state, catalog.new_id()?, at)
+    }
+}

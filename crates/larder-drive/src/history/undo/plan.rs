@@ -1,0 +1,528 @@
+//! Decides which reversals can be applied without touching anyone else's work.
+//!
+//! The plan starts with all reversals, and drops each one that conflicts with the tree that the rest would
+//! produce. A dropped node stays where it is, which can cause further conflicts, so the checks repeat until
+//! they find none.
+
+use super::reversals::{Changes, Reversal};
+use super::{UndoAction, UndoReport, UndoneChange};
+use crate::history::batches::set_content_op;
+use crate::history::filter::ChangeFilter;
+use crate::history::problems::{MAX_LISTED, Problems};
+use crate::{Actor, History, is_in_tree};
+use larder_core::name::MAX_PATH_DEPTH;
+use larder_core::{DrivePath, Error, Location, Node, NodeId, Result, Timestamp, existing, stop};
+use larder_store::Op;
+use larder_store::catalog::Unlink;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+/// Where a folder is after the undo.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Position {
+    /// In the tree. The root has depth 0.
+    InTree { depth: usize },
+    /// Deleted, because the undo takes back the creation of the folder or of a folder above it.
+    Removed,
+    /// Deleted by another change, or in a cycle of folders.
+    Unreachable,
+}
+
+/// A folder as it is now.
+#[derive(Clone)]
+struct Folder {
+    /// The folder's name, or its last name if it is deleted.
+    location: Location,
+    is_deleted: bool,
+}
+
+/// The reversals of an undo.
+pub(super) struct Plan<'a> {
+    history: History<'a>,
+    since: Timestamp,
+    pub(super) reversals: BTreeMap<NodeId, Reversal>,
+    /// The node that gets each name back.
+    claims: HashMap<Location, NodeId>,
+    /// Nodes with work that must survive the undo, each with the time of that work. A folder that appeared
+    /// before that time is not removed if it contains the node.
+    protected: HashMap<NodeId, Timestamp>,
+    problems: Problems,
+    /// A cache of the folders that have been read. `None` for a folder that has left the history.
+    folders: RefCell<HashMap<NodeId, Option<Folder>>>,
+}
+
+impl<'a> Plan<'a> {
+    /// Plans to take back the changes that match `filter`, with the rights and locks of `actor`.
+    pub(super) fn new(history: History<'a>, actor: &Actor, filter: &ChangeFilter) -> Result<Self> {
+        // Before the start of the history, the records of other people's changes may have been purged.
+        let since = filter.since.map_or(history.start(), |since| since.max(history.start()));
+        let Changes { reversals, overtaken, changed_by_others, removed_by_others } =
+            history.read_changes(filter, since)?;
+        let mut plan = Self {
+            history,
+            since,
+            reversals,
+            claims: HashMap::new(),
+            protected: changed_by_others,
+            problems: Problems::default(),
+            folders: RefCell::default(),
+        };
+        plan.report_overtaken(&overtaken, filter)?;
+        plan.restrict_to_path(filter)?;
+        for id in plan.ids() {
+            stop::check()?;
+            let Some(reversal) = plan.reversals.get_mut(&id) else { continue };
+            if let Err(error) = check_operations(history, actor, reversal) {
+                reversal.content = None;
+                plan.give_up(id, error)?;
+            } else if let Err(error) = plan.check_names(&plan.reversals[&id], &removed_by_others) {
+                plan.give_up(id, error)?;
+            }
+        }
+        plan.assign_names()?;
+        while plan.break_cycles()? || plan.keep_needed_folders()? || plan.drop_unreachable()? {}
+        Ok(plan)
+    }
+
+    fn ids(&self) -> Vec<NodeId> {
+        self.reversals.keys().copied().collect()
+    }
+
+    /// Reports the nodes that others have changed last, unless they have deleted them.
+    fn report_overtaken(&mut self, overtaken: &[NodeId], filter: &ChangeFilter) -> Result<()> {
+        for id in overtaken {
+            if let Some(path) = existing(self.history.tree.path_of(*id))?
+                && filter.matches_path(&path)
+            {
+                self.problems.add(path, changed_by_others())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps only the reversals of nodes that are under the path of `filter` before or after the undo.
+    fn restrict_to_path(&mut self, filter: &ChangeFilter) -> Result<()> {
+        if filter.path.is_root() {
+            return Ok(());
+        }
+        let mut outside = Vec::new();
+        for (id, reversal) in &self.reversals {
+            let mut is_inside = false;
+            for name in
+                self.present_names(&reversal.node)?.iter().chain(reversal.add.iter().map(|(name, _)| name))
+            {
+                is_inside |= filter.matches_path(&self.path_now(name)?)
+                    || filter.matches_path(&self.path_after(name)?);
+            }
+            if !is_inside {
+                outside.push(*id);
+            }
+        }
+        for id in outside {
+            self.leave_alone(id);
+        }
+        Ok(())
+    }
+
+    /// Checks that others have not used the node's earlier names since, or deleted its present folder.
+    fn check_names(
+        &self,
+        reversal: &Reversal,
+        removed_by_others: &HashMap<Location, Timestamp>,
+    ) -> Result<()> {
+        for (location, lost_at) in &reversal.add {
+            if removed_by_others.get(location).is_some_and(|removed_at| removed_at > lost_at) {
+                return Err(changed_by_others());
+            }
+        }
+        for (parent, _) in &reversal.remove {
+            if !reversal.add.is_empty() && self.is_deleted_by_others(*parent)? {
+                return Err(folder_deleted());
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns true if a change that is not selected has deleted `folder` or a folder above it.
+    fn is_deleted_by_others(&self, folder: NodeId) -> Result<bool> {
+        let mut current = folder;
+        for _ in 0..MAX_PATH_DEPTH {
+            let Some(folder) = self.folder(current)? else { break };
+            if folder.is_deleted {
+                return Ok(!self.reversals.contains_key(&current));
+            }
+            current = folder.location.0;
+        }
+        Ok(false)
+    }
+
+    /// Gives each name to the node that had it last.
+    fn assign_names(&mut self) -> Result<()> {
+        let mut wanted = Vec::new();
+        for (id, reversal) in &self.reversals {
+            wanted.extend(reversal.add.iter().map(|(location, lost_at)| (*lost_at, *id, location.clone())));
+        }
+        wanted.sort_unstable();
+        for (_, id, location) in wanted.into_iter().rev() {
+            stop::check()?;
+            self.claim(id, location)?;
+        }
+        Ok(())
+    }
+
+    /// Reserves a name for node `id`, or gives up on the node if the name will not be free.
+    fn claim(&mut self, id: NodeId, location: Location) -> Result<()> {
+        if self.reversals.get(&id).is_none_or(|reversal| reversal.add.is_empty()) {
+            return Ok(());
+        }
+        let is_vacated = match self.history.occupant(&location)? {
+            Some(occupant) => {
+                self.reversals.get(&occupant).is_some_and(|other| other.remove.contains(&location))
+            }
+            None => true,
+        };
+        if !is_vacated || self.claims.contains_key(&location) {
+            return self.give_up(id, name_taken());
+        }
+        self.claims.insert(location, id);
+        Ok(())
+    }
+
+    /// Gives up on folders that would end up inside themselves. Returns true if there were any.
+    fn break_cycles(&mut self) -> Result<bool> {
+        let mut has_changed = false;
+        for id in self.ids() {
+            let Some(reversal) = self.reversals.get(&id).filter(|reversal| reversal.node.is_folder()) else {
+                continue;
+            };
+            if let Some(((parent, _), _)) = reversal.add.first()
+                && self.ancestors_after(*parent)?.iter().any(|(ancestor, _)| *ancestor == id)
+            {
+                self.give_up(id, Error::conflict("its earlier folder has been moved into it"))?;
+                has_changed = true;
+            }
+        }
+        Ok(has_changed)
+    }
+
+    /// Keeps the new folders that contain protected nodes, and restores them if they have been deleted again.
+    /// Returns true if there were any.
+    fn keep_needed_folders(&mut self) -> Result<bool> {
+        if !self.reversals.values().any(|reversal| reversal.node.is_folder() && reversal.ends_deleted()) {
+            return Ok(false);
+        }
+        let mut protected_folders: BTreeMap<NodeId, Timestamp> = BTreeMap::new();
+        for (id, at) in &self.protected {
+            stop::check()?;
+            for (folder, _) in self.names_after(*id)? {
+                let newest = protected_folders.entry(folder).or_insert(*at);
+                *newest = (*at).max(*newest);
+            }
+        }
+        let mut needed = BTreeMap::new();
+        for (folder, at) in protected_folders {
+            needed.extend(self.removed_ancestors(folder, at)?);
+        }
+        for (id, location) in &needed {
+            let Some(reversal) = self.reversals.get_mut(id) else { continue };
+            if reversal.node.nlink > 0 {
+                self.give_up(*id, Error::conflict("the folder contains changes that are not undone"))?;
+            } else {
+                reversal.add.push((location.clone(), reversal.since));
+                self.protected.insert(*id, Timestamp(i64::MAX));
+                self.claim(*id, location.clone())?;
+            }
+        }
+        Ok(!needed.is_empty())
+    }
+
+    /// Returns the folders at or above `folder` that the undo would leave deleted, and that appeared before
+    /// `time`. Returns none if keeping them would not bring `folder` into the tree.
+    fn removed_ancestors(&self, folder: NodeId, time: Timestamp) -> Result<Vec<(NodeId, Location)>> {
+        let ancestors = self.ancestors_after(folder)?;
+        if ancestors.last().is_some_and(|(_, top)| top.location.0 != NodeId::ROOT) {
+            return Ok(Vec::new());
+        }
+        let mut removed = Vec::new();
+        for (id, ancestor) in ancestors {
+            if !ancestor.is_deleted {
+                continue;
+            }
+            if self.reversals.get(&id).is_none_or(|reversal| reversal.since > time) {
+                return Ok(Vec::new());
+            }
+            removed.push((id, ancestor.location));
+        }
+        Ok(removed)
+    }
+
+    /// Gives up on nodes that belong in a folder that stays deleted. Returns true if there were any.
+    fn drop_unreachable(&mut self) -> Result<bool> {
+        let mut has_changed = false;
+        for id in self.ids() {
+            stop::check()?;
+            let Some(reversal) = self.reversals.get(&id) else { continue };
+            let mut is_unreachable = false;
+            for ((folder, _), _) in &reversal.add {
+                is_unreachable |= self.position(*folder)? == Position::Unreachable;
+            }
+            if reversal.content.is_some() {
+                is_unreachable |= self.best_position(id)? == Position::Unreachable;
+            }
+            if is_unreachable {
+                self.give_up(id, folder_deleted())?;
+                has_changed = true;
+            }
+        }
+        Ok(has_changed)
+    }
+
+    /// Lets a node keep its present names because of `error`, and does the same for the nodes that wanted
+    /// those names. A change of content stays in the plan.
+    fn give_up(&mut self, id: NodeId, error: Error) -> Result<()> {
+        let mut pending = vec![(id, error)];
+        while let Some((id, error)) = pending.pop() {
+            let Some(reversal) = self.leave_alone(id) else { continue };
+            let node = &reversal.node;
+            let name = match reversal.add.first() {
+                Some((name, _)) if node.nlink == 0 => Some(name.clone()),
+                _ => self.present_names(node)?.pop(),
+            };
+            let path = name.map_or(Ok(DrivePath::default()), |name| self.path_now(&name))?;
+            self.problems.add(path, error)?;
+            for location in &reversal.remove {
+                pending.extend(self.claims.get(location).map(|claimant| (*claimant, name_taken())));
+            }
+            let had_name_changes = !reversal.add.is_empty() || !reversal.remove.is_empty();
+            if had_name_changes && reversal.content.is_some() && is_in_tree(self.history.catalog(), id)? {
+                self.reversals.insert(id, Reversal { add: Vec::new(), remove: Vec::new(), ..reversal });
+            }
+        }
+        Ok(())
+    }
+
+    /// Drops the reversal of a node, and returns it.
+    fn leave_alone(&mut self, id: NodeId) -> Option<Reversal> {
+        let reversal = self.reversals.remove(&id)?;
+        for (location, _) in &reversal.add {
+            if self.claims.get(location) == Some(&id) {
+                self.claims.remove(location);
+            }
+        }
+        self.protected.insert(id, Timestamp(i64::MAX));
+        Some(reversal)
+    }
+
+    /// Describes the remaining reversals.
+    pub(super) fn report(&self) -> Result<UndoReport> {
+        let mut report =
+            UndoReport { since: self.since, problems: self.problems.clone(), ..UndoReport::default() };
+        for reversal in self.reversals.values() {
+            stop::check()?;
+            let Some((action, name)) = self.action(reversal)? else { continue };
+            match action {
+                UndoAction::Restore => report.restored += 1,
+                UndoAction::Revert => report.reverted += 1,
+                UndoAction::Move => report.moved += 1,
+                UndoAction::Remove => report.removed += 1,
+            }
+            if report.changes.len() == MAX_LISTED {
+                continue;
+            }
+            let (path, from) = match (action, reversal.remove.first()) {
+                (UndoAction::Remove, _) => (self.path_now(&name)?, None),
+                (UndoAction::Revert | UndoAction::Move, Some(old)) => {
+                    (self.path_after(&name)?, Some(self.path_now(old)?))
+                }
+                _ => (self.path_after(&name)?, None),
+            };
+            report.changes.push(UndoneChange { action, path, from });
+        }
+        report.changes.sort_by(|a, b| a.path.cmp(&b.path));
+        Ok(report)
+    }
+
+    /// Returns what a reversal visibly does, and to which name.
+    fn action(&self, reversal: &Reversal) -> Result<Option<(UndoAction, Location)>> {
+        for (name, _) in &reversal.add {
+            if self.is_in_tree_after(name.0)? {
+                let action = match (reversal.remove.is_empty(), &reversal.content) {
+                    (true, _) => UndoAction::Restore,
+                    (false, Some(_)) => UndoAction::Revert,
+                    (false, None) => UndoAction::Move,
+                };
+                return Ok(Some((action, name.clone())));
+            }
+        }
+        if reversal.content.is_some() {
+            for name in self.names_after(reversal.node.id)? {
+                if self.is_in_tree_after(name.0)? {
+                    return Ok(Some((UndoAction::Revert, name)));
+                }
+            }
+        }
+        for name in &reversal.remove {
+            if self.is_in_tree_after(name.0)? {
+                return Ok(Some((UndoAction::Remove, name.clone())));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the names that a node has now. For a deleted node, returns its last name.
+    fn present_names(&self, node: &Node) -> Result<Vec<Location>> {
+        match &node.name {
+            Some(name) if node.is_folder() || node.nlink <= 1 => Ok(vec![(node.parent, name.clone())]),
+            _ => self.history.catalog().names(node.id),
+        }
+    }
+
+    /// Returns the names that a node has after the undo, including names in deleted folders.
+    fn names_after(&self, id: NodeId) -> Result<Vec<Location>> {
+        let reversal = self.reversals.get(&id);
+        let node = match reversal {
+            Some(reversal) => Some(reversal.node.clone()),
+            None => self.history.find_node(id)?,
+        };
+        let mut names = match node {
+            Some(node) if node.nlink > 0 => self.present_names(&node)?,
+            _ => Vec::new(),
+        };
+        if let Some(reversal) = reversal {
+            names.retain(|name| !reversal.remove.contains(name));
+            names.extend(reversal.add.iter().map(|(name, _)| name.clone()));
+        }
+        Ok(names)
+    }
+
+    /// Returns the position of a folder that contains node `id` after the undo, preferring one in the tree.
+    pub(super) fn best_position(&self, id: NodeId) -> Result<Position> {
+        let names = self.names_after(id)?;
+        let mut best = if names.is_empty() { Position::Removed } else { Position::Unreachable };
+        for (folder, _) in names {
+            match self.position(folder)? {
+                Position::Unreachable => {}
+                Position::Removed => best = Position::Removed,
+                in_tree => return Ok(in_tree),
+            }
+        }
+        Ok(best)
+    }
+
+    /// Returns true if `folder` itself is deleted before the undo.
+    pub(super) fn is_deleted_now(&self, folder: NodeId) -> Result<bool> {
+        Ok(self.folder(folder)?.is_some_and(|folder| folder.is_deleted))
+    }
+
+    /// Returns true if `folder` is in the tree after the undo.
+    pub(super) fn is_in_tree_after(&self, folder: NodeId) -> Result<bool> {
+        Ok(matches!(self.position(folder)?, Position::InTree { .. }))
+    }
+
+    /// Returns where `folder` is after the undo.
+    pub(super) fn position(&self, folder: NodeId) -> Result<Position> {
+        let ancestors = self.ancestors_after(folder)?;
+        if let Some((id, _)) = ancestors.iter().find(|(_, ancestor)| ancestor.is_deleted) {
+            return Ok(if self.reversals.contains_key(id) {
+                Position::Removed
+            } else {
+                Position::Unreachable
+            });
+        }
+        let top = ancestors.last().map_or(folder, |(_, top)| top.location.0);
+        Ok(if top == NodeId::ROOT {
+            Position::InTree { depth: ancestors.len() }
+        } else {
+            Position::Unreachable
+        })
+    }
+
+    /// Returns `folder` and the folders above it as they are after the undo, without the root. The list
+    /// continues through deleted folders, and ends early at a cycle or at a folder that has left the history.
+    fn ancestors_after(&self, folder: NodeId) -> Result<Vec<(NodeId, Folder)>> {
+        let mut ancestors = Vec::new();
+        let mut seen = HashSet::new();
+        let mut current = folder;
+        while seen.insert(current)
+            && let Some(mut folder) = self.folder(current)?
+        {
+            if let Some(reversal) = self.reversals.get(&current) {
+                folder.is_deleted = reversal.ends_deleted();
+                if let Some((location, _)) = reversal.add.first() {
+                    folder.location = location.clone();
+                }
+            }
+            let parent = folder.location.0;
+            ancestors.push((current, folder));
+            current = parent;
+        }
+        Ok(ancestors)
+    }
+
+    fn path_after(&self, (folder, name): &Location) -> Result<DrivePath> {
+        let mut names = vec![name.clone()];
+        names.extend(self.ancestors_after(*folder)?.into_iter().map(|(_, ancestor)| ancestor.location.1));
+        names.reverse();
+        Ok(names.into())
+    }
+
+    /// Returns the path of a name. A deleted folder counts with its last path.
+    fn path_now(&self, (folder, name): &Location) -> Result<DrivePath> {
+        let mut names = vec![name.clone()];
+        let mut current = *folder;
+        while names.len() <= MAX_PATH_DEPTH
+            && let Some(folder) = self.folder(current)?
+        {
+            names.push(folder.location.1);
+            current = folder.location.0;
+        }
+        names.reverse();
+        Ok(names.into())
+    }
+
+    /// Returns a folder as it is now, or `None` for the root and for a folder that has left the history.
+    fn folder(&self, id: NodeId) -> Result<Option<Folder>> {
+        if let Some(folder) = self.folders.borrow().get(&id) {
+            return Ok(folder.clone());
+        }
+        let folder = match self.history.find_node(id)? {
+            Some(Node { parent, name: Some(name), nlink, draft, .. }) => {
+                Some(Folder { location: (parent, name), is_deleted: nlink == 0 || draft })
+            }
+            _ => None,
+        };
+        self.folders.borrow_mut().insert(id, folder.clone());
+        Ok(folder)
+    }
+}
+
+/// Checks that the earlier content exists, and that no lock prevents the reversal.
+fn check_operations(history: History<'_>, actor: &Actor, reversal: &Reversal) -> Result<()> {
+    let mut ops = Vec::new();
+    for (location, _) in &reversal.add {
+        ops.push(Op::Undelete { node: reversal.node.id, to: location.clone() });
+    }
+    for (parent, name) in &reversal.remove {
+        ops.push(Op::Unlink { parent: *parent, name: name.clone(), mode: Unlink::Tree });
+    }
+    if let Some(old) = &reversal.content {
+        if old.is_expired() {
+            return Err(Error::not_found("the earlier version was deleted permanently"));
+        }
+        history.check_content_is_available(&old.node)?;
+        ops.extend(set_content_op(&reversal.node, &old.node));
+    }
+    history.commits.check_locks(actor, &ops)
+}
+
+fn changed_by_others() -> Error {
+    Error::conflict("it has been changed again since")
+}
+
+fn name_taken() -> Error {
+    Error::exists("another file or folder has taken its earlier path")
+}
+
+fn folder_deleted() -> Error {
+    Error::not_found("its folder has been deleted since")
+}

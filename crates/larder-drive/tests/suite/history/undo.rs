@@ -1,0 +1,203 @@
+//! Tests taking back the changes of one user or device.
+
+use super::{Fixture, SECOND, path};
+use larder_core::{ErrorKind, Timestamp};
+use larder_drive::{ChangeFilter, UndoAction, UndoReport};
+use larder_store::catalog::{Attrs, CatalogFeed, Unlink};
+use larder_store::{Durability, Op};
+use larder_testkit::scaled;
+
+fn by_ben() -> ChangeFilter {
+    ChangeFilter { user: Some("ben".to_owned()), ..ChangeFilter::default() }
+}
+
+fn problem_paths(report: &UndoReport) -> Vec<String> {
+    report.problems.listed.iter().map(|problem| problem.path.to_string()).collect()
+}
+
+impl Fixture {
+    fn undo(&mut self, filter: &ChangeFilter) -> UndoReport {
+        self.as_user("admin", "server");
+        self.advance_secs(1);
+        self.drive.history().undo(&self.actor, filter).expect("the changes are undone")
+    }
+
+    /// Returns the tree in one line, such as `/d/ /d/a=text`.
+    fn listing(&self) -> String {
+        let entry = |(at, content): (String, Option<String>)| match content {
+            Some(content) => format!("{at}={content}"),
+            None => format!("{at}/"),
+        };
+        self.tree().into_iter().map(entry).collect::<Vec<_>>().join(" ")
+    }
+}
+
+#[test]
+fn ransomware_is_undone_and_other_work_stays() {
+    let mut f = Fixture::new();
+    for file in ["/a", "/b", "/c", "/d", "/e"] {
+        f.put(file, "good");
+    }
+    let renamed = f.id("/b");
+    f.as_user("ben", "laptop");
+    f.put("/a", "encrypted");
+    f.put("/b", "encrypted");
+    f.mv("/b", "/b.locked");
+    f.put("/c.locked", "encrypted");
+    f.rm("/c");
+    f.put("/d", "encrypted");
+    f.as_user("ann", "laptop");
+    f.put("/d", "typed again");
+    f.put("/e", "edited");
+    f.put("/f", "new");
+    f.as_user("ben", "laptop");
+    f.put("/e", "encrypted");
+    let encrypted = f.listing();
+
+    let report = f.undo(&by_ben());
+    assert_eq!(f.listing(), "/a=good /b=good /c=good /d=typed again /e=edited /f=new");
+    assert_eq!(f.id("/b"), renamed);
+    assert_eq!((report.restored, report.reverted, report.moved, report.removed), (1, 3, 0, 1));
+    let change = &report.changes[1];
+    assert_eq!(
+        (change.action, &change.path, &change.from),
+        (UndoAction::Revert, &path("/b"), &Some(path("/b.locked")))
+    );
+    assert_eq!(problem_paths(&report), ["/d"]);
+
+    f.advance_secs(1);
+    f.drive.history().revert_last_undo(&f.actor).expect("the undo is reverted");
+    assert_eq!(f.listing(), encrypted);
+    let again = f.drive.history().revert_last_undo(&f.actor);
+    assert_eq!(again.expect_err("nothing is left to revert").kind(), ErrorKind::NotFound);
+}
+
+#[test]
+fn only_the_selected_device_period_and_folder_are_undone() {
+    let mut f = Fixture::new();
+    f.mkdir("/in");
+    f.as_user("ben", "laptop");
+    f.put("/in/early", "");
+    f.advance_secs(1);
+    let since = Some(f.drive.now());
+    f.put("/in/selected", "");
+    f.put("/outside", "");
+    f.as_user("ben", "phone");
+    f.put("/in/phone", "");
+    let until = Some(f.drive.now());
+    f.as_user("ben", "laptop");
+    f.put("/in/late", "");
+    f.undo(&ChangeFilter { path: path("/in"), device: Some("laptop".to_owned()), since, until, ..by_ben() });
+    assert_eq!(f.listing(), "/in/ /in/early= /in/late= /in/phone= /outside=");
+}
+
+#[test]
+fn a_new_folder_stays_or_returns_if_it_has_other_work() {
+    for delete in [|_: &Fixture| (), |f: &Fixture| f.rm("/new"), |f: &Fixture| f.unlink("/new", Unlink::Tree)]
+    {
+        let mut f = Fixture::new();
+        f.as_user("ben", "laptop");
+        f.mkdir("/new");
+        f.put("/new/ben", "text");
+        f.as_user("ann", "laptop");
+        f.put("/new/ann", "text");
+        f.as_user("ben", "laptop");
+        f.advance_secs(1);
+        delete(&f);
+        f.undo(&by_ben());
+        assert_eq!(f.listing(), "/new/ /new/ann=text");
+    }
+}
+
+#[test]
+fn reverting_an_undo_keeps_newer_work() {
+    let mut f = Fixture::new();
+    f.mkdir("/d");
+    f.put("/d/old", "text");
+    f.as_user("ben", "laptop");
+    f.rm("/d");
+    f.undo(&by_ben());
+    f.put("/d/new", "text");
+    let report = f.drive.history().revert_last_undo(&f.actor).expect("the undo is reverted");
+    assert_eq!((f.listing().as_str(), problem_paths(&report)), ("/d/ /d/new=text", vec!["/d".to_owned()]));
+}
+
+#[test]
+fn a_file_that_others_replaced_or_deleted_does_not_return() {
+    let mut f = Fixture::new();
+    for file in ["/replaced", "/deleted"] {
+        f.as_user("ann", "laptop");
+        f.put(file, "first");
+        f.as_user("ben", "laptop");
+        f.put("/tmp", "second");
+        f.replace("/tmp", file);
+    }
+    f.as_user("ann", "laptop");
+    f.put("/tmp", "third");
+    f.replace("/tmp", "/replaced");
+    f.rm("/deleted");
+    let mut problems = problem_paths(&f.undo(&by_ben()));
+    problems.sort();
+    assert_eq!(f.listing(), "/replaced=third");
+    assert_eq!(problems, ["/deleted", "/replaced"]);
+}
+
+#[test]
+fn a_creation_time_that_a_client_sets_does_not_decide_who_created_a_file() {
+    let mut f = Fixture::new();
+    f.as_user("ben", "laptop");
+    f.put("/ben", "text");
+    let bens_time = Some(f.drive.now());
+    let set_btime = |f: &Fixture, at: &str, btime| {
+        let ops = vec![Op::SetAttrs { node: f.id(at), attrs: Attrs { btime, ..Attrs::default() } }];
+        f.drive.commit(&f.actor, Vec::new(), ops, Durability::Process).expect("the time is set");
+    };
+    set_btime(&f, "/ben", Some(Timestamp(-1000 * 24 * 3600 * SECOND)));
+    f.as_user("ann", "laptop");
+    f.put("/ann", "text");
+    set_btime(&f, "/ann", bens_time);
+    f.undo(&by_ben());
+    assert_eq!(f.listing(), "/ann=text");
+
+    // Neither a purge nor a second change makes an old file look new.
+    f.advance_secs(40 * 24 * 3600);
+    f.as_user("ben", "laptop");
+    f.put("/ann", "encrypted");
+    for _ in 0..2 {
+        f.advance_secs(1);
+        set_btime(&f, "/ann", Some(f.drive.now()));
+    }
+    f.drive.retention().purge_history().expect("the history is purged");
+    f.undo(&by_ben());
+    assert_eq!(f.listing(), "/ann=text");
+}
+
+#[test]
+fn changes_before_the_history_begins_are_not_undone() {
+    let mut f = Fixture::new();
+    f.as_user("ben", "laptop");
+    f.put("/old", "text");
+    f.advance_secs(40 * 24 * 3600);
+    let report = f.undo(&ChangeFilter { since: Some(Timestamp(0)), ..by_ben() });
+    assert_eq!(f.listing(), "/old=text");
+    assert!(report.since > Timestamp(10 * 24 * 3600 * SECOND));
+}
+
+#[test]
+fn a_long_chain_of_renames_is_undone() {
+    let files = scaled(500).min(20_000);
+    let mut f = Fixture::new();
+    for number in 0..files {
+        f.put(&format!("/{number}"), &number.to_string());
+    }
+    let before = f.tree();
+    f.as_user("ben", "laptop");
+    for number in (0..files).rev() {
+        f.mv(&format!("/{number}"), &format!("/{}", number + 1));
+    }
+    let cursor = f.catalog.latest_cursor().expect("the feed is readable");
+    assert_eq!(f.undo(&by_ben()).moved, files);
+    assert_eq!(f.tree(), before);
+    let (changes, _) = f.catalog.changes(&cursor, usize::MAX).expect("the feed is readable");
+    assert_eq!(changes.len() as u64, 2 * files, "each file loses one name and gains one");
+}
