@@ -74,6 +74,7 @@ mod devices {
     mod file_status;
     mod focused;
     mod healing;
+    mod history;
     mod indexers;
     mod lost_cache;
     mod on_demand;

@@ -34,7 +34,7 @@ const EXAMPLES: &[(&str, &str)] = &[
         "Restore version 3 next to the current file",
         "larder restore home/plan.odt --version 3 --to home/plan-old.odt",
     ),
-    ("Restore what ben deleted in the last two hours", "larder undo photos --by ben --since 2h"),
+    ("Take back what ben did in the last two hours", "larder undo photos --by ben --since 2h"),
     ("List all conflicts", "larder conflicts"),
     ("Keep the local version of a file", "larder conflicts ~/Shared/home/plan.odt --keep local"),
     ("Keep a folder available offline", "larder pin ~/Shared/home/Documents"),

@@ -1,4 +1,4 @@
-//! Listing and restoring earlier versions and deleted files.
+//! Listing and restoring earlier versions and deleted files, and undoing changes.
 
 use crate::files::{FileEntry, FileType, file_type};
 use serde::{Deserialize, Serialize};
@@ -100,16 +100,28 @@ pub struct DeletedFile {
     pub by: ChangeAuthor,
 }
 
-/// A file or folder that was restored.
+/// The result of restoring a file or folder. The counts are 0 if an earlier request with the same
+/// `Idempotency-Key` completed the restore but was then interrupted.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct RestoredFile {
     /// The file or folder after the restore.
     pub file: FileEntry,
-    /// The number of files and folders that were restored inside it. This is 0 if an earlier request with the
-    /// same `Idempotency-Key` completed the restore but was then interrupted.
-    pub members: u64,
-    /// The number of files and folders inside it that remain deleted.
-    pub left: u64,
+    /// The number of files and folders that came back, including `file` itself.
+    pub restored: u64,
+    /// The number of existing files that got their earlier content, including `file` itself.
+    pub reverted: u64,
+    /// The number of files and folders inside it that stay deleted, because they were deleted at other times.
+    pub skipped: u64,
+    /// The number of paths inside it that could not be restored.
+    pub problem_count: u64,
+    /// The first few paths that could not be restored.
+    pub problems: Vec<RestoreProblem>,
+    /// When the restore started. To take it back, undo the caller's changes from `started_at` to `finished_at`.
+    #[schema(format = DateTime)]
+    pub started_at: String,
+    /// When the restore finished.
+    #[schema(format = DateTime)]
+    pub finished_at: String,
 }
 
 /// The result of restoring several files.
@@ -125,22 +137,84 @@ pub struct RestoredFiles {
     pub problems: Vec<RestoreProblem>,
 }
 
-/// A deleted file that could not be restored.
+/// A path that a restore or an undo had to skip.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct RestoreProblem {
-    /// The path before deletion.
+    /// The path, or the last path of a deleted file.
     pub path: String,
     /// The cause of the error. See `ErrorCode`.
     #[serde(default)]
     #[schema(required = true)]
     pub code: String,
-    /// Why the restore failed.
+    /// Why the path was skipped.
     pub message: String,
 }
 
-/// The result of deleting restored files again.
+/// Selects the changes to take back.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ChangesToUndo {
+    /// Only changes since this time.
+    #[schema(format = DateTime)]
+    pub since: String,
+    /// Only changes until this time.
+    #[schema(format = DateTime)]
+    pub until: Option<String>,
+    /// Only changes by the user with this name.
+    pub by: Option<String>,
+    /// Only changes made on the device with this name. An empty name selects changes made in a browser.
+    pub device: Option<String>,
+    /// Only changes at or under this path.
+    pub path: Option<String>,
+    /// Report what would happen, and change nothing.
+    #[serde(default)]
+    pub preview: bool,
+}
+
+/// What an undo has done, or what it would do. A folder that is restored, moved or removed in one step counts
+/// once, whatever it contains.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct UndoResult {
+    /// The start of the period. It is later than requested if the history does not go back that far.
+    #[schema(format = DateTime)]
+    pub since: String,
+    /// The number of deleted files and folders that come back.
+    pub restored: u64,
+    /// The number of files that get their earlier content.
+    pub reverted: u64,
+    /// The number of files and folders that only get their earlier path.
+    pub moved: u64,
+    /// The number of new files and folders that are deleted.
+    pub removed: u64,
+    /// Up to 1,000 of these changes.
+    pub changes: Vec<UndoneChange>,
+    /// The number of files and folders that are skipped, usually because they have been changed again since.
+    pub problem_count: u64,
+    /// Up to 1,000 of the skipped files and folders.
+    pub problems: Vec<RestoreProblem>,
+}
+
+/// One file or folder that an undo changes.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub struct DeletedAgain {
-    /// The number of files and folders deleted, not counting the contents of those folders.
-    pub deleted: u64,
+pub struct UndoneChange {
+    /// What happens.
+    pub action: UndoAction,
+    /// The path after the undo, or the path that is removed.
+    pub path: String,
+    /// The path before the undo, if the file or folder is moved.
+    pub from: Option<String>,
+}
+
+/// What an undo does to a file or folder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum UndoAction {
+    /// A deleted file or folder comes back.
+    Restore,
+    /// A file gets its earlier content, and its earlier path if it was moved too.
+    Revert,
+    /// A file or folder gets its earlier path.
+    Move,
+    /// A new file or folder is deleted.
+    Remove,
 }

@@ -259,7 +259,7 @@ fn report_removed(mirror: &Mirror, unlinked: &HashSet<NodeId>) {
         tracing::warn!(
             removed,
             "removed files or folders that the server no longer has; if it was restored from a backup, \
-             `larder deleted` lists them, and `larder restore` sends them again"
+             `larder deleted --local` lists them, and `larder restore --local` sends them again"
         );
     }
 }

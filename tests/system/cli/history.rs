@@ -78,7 +78,7 @@ fn a_removed_folder_is_restored_with_its_content() {
     assert!(output.starts_with("Deleted") && output.contains("2 B") && output.contains("folder"), "{output}");
 
     let restored = env.run(&["restore", "/g"], 60).ok().stdout;
-    assert_eq!(restored, "Restored /g, including 4 files and folders\n");
+    assert_eq!(restored, "Restored /g: 5 items brought back, 0 files reverted\n");
     for file in ["a0", "a1", "h/a2"] {
         assert_eq!(client.ok("GET", &format!("/dav/home/g/{file}"), &[], b"").text(), file);
     }

@@ -143,6 +143,8 @@ fn device_commands_cover_all_projects() {
         process::run(command.current_dir(&dir), TIMEOUT_SECS)
     };
     fs::write(team.file("photos/f"), "mine").expect("the file is written");
+    // The list comes from the server, which never sees a file that is deleted before it is uploaded.
+    team.device.run(&["push", &dir, "--wait"], TIMEOUT_SECS).ok();
     fs::remove_file(team.file("photos/f")).expect("the file is deleted");
     assert!(eventually(|| deleted().stdout.contains(" f\n")), "{}", deleted());
     mounted.stop();

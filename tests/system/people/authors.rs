@@ -1,5 +1,5 @@
 //! Tests that the history records the user and device behind each change, in every frontend, and that one
-//! command undoes a user's deletions.
+//! command undoes a user's changes.
 
 use super::team::add_user;
 use crate::support::http::{Client, JSON};
@@ -109,12 +109,12 @@ fn undo_restores_deletions_by_a_device() {
     let dry_run = env.run(&undo, TIMEOUT_SECS);
     assert_eq!(dry_run.code(), 2, "{dry_run}");
     assert!(
-        dry_run.stderr.contains("admin (laptop) deleted 2 items") && dry_run.stderr.contains("--yes"),
+        dry_run.stderr.contains("  restore  /a\n  restore  /b\n") && dry_run.stderr.contains("--yes"),
         "{dry_run}"
     );
     assert_eq!(statuses(), [404; 3], "a dry run changes nothing");
     let undone = env.run(&[&undo[..], &["--yes"]].concat(), TIMEOUT_SECS).ok().stdout;
-    assert!(undone.starts_with("Restored 2 items\n"), "{undone}");
+    assert!(undone.starts_with("Undid 2 changes (2 deleted)\n"), "{undone}");
     assert_eq!(statuses(), [200, 200, 404]);
     env.run(&["undo", "--back"], TIMEOUT_SECS).ok();
     assert_eq!(statuses(), [404; 3]);

@@ -1,40 +1,39 @@
-//! `larder undo`: restores all deletions in a time range, optionally filtered by user or device.
+//! `larder undo`: takes back the changes of one user or device, after a preview.
 
 use super::api_server::{ApiServer, ServerOption};
 use crate::context::CliContext;
-use crate::output::count;
+use crate::output::{self, count, number};
 use crate::project_path::ProjectPath;
-use crate::{escape, prompt};
+use crate::{escape, progress, prompt};
 use clap::Args;
-use larder_core::percent::encoded;
 use larder_core::{Error, Result};
+use larder_daemon::control::client;
 use larder_daemon::time;
 use larder_drive::Clock;
-use larder_rest_proto::{ChangeAuthor, DeletedAgain, DeletedFile, RestoreProblem, RestoredFiles};
+use larder_drive::maintenance::TaskProgress;
+use larder_rest_proto::{ChangesToUndo, RestoreProblem, UndoAction, UndoResult};
 use serde_json::{Value, json};
-use std::fmt::Write;
 use std::process::ExitCode;
 
-/// Maximum number of deletions fetched for the preview.
-const MAX_PREVIEWED: usize = 10_000;
-/// Maximum number of paths that the preview shows per author.
-const MAX_PATHS_PER_AUTHOR: usize = 3;
+/// Maximum number of changes that the preview lists, unless `--verbose` is given.
+const MAX_PREVIEWED: usize = 10;
 
-/// Undo all deletions since a given time
+/// Take back everything that a user or device did since a given time
 ///
-/// Restores everything that was deleted in that period, optionally only by one user or device. To bring back
-/// a single file or an earlier version, use `larder restore`.
+/// Undoes overwrites, renames, moves, new files and deletions, and keeps everyone else's work. Files that have
+/// been changed again since are listed and left alone, and the exit status is then 1. To bring back a single
+/// file or an earlier version, use `larder restore`.
 #[derive(Args, Debug)]
 pub struct UndoArgs {
     #[command(flatten)]
     server: ServerOption,
-    /// Restore only deletions in this project, folder or file
+    /// Undo only changes in this project, folder or file
     #[arg(default_value = "home")]
     path: String,
-    /// Restore only deletions by this user
+    /// Undo only changes by this user [default: everyone]
     #[arg(long, value_name = "USER")]
     by: Option<String>,
-    /// Restore only deletions made on this device
+    /// Undo only changes made on this device
     #[arg(long, value_name = "NAME")]
     device: Option<String>,
     /// Start of the period, such as 14:00, or 2h for two hours ago
@@ -43,115 +42,153 @@ pub struct UndoArgs {
     /// End of the period
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
+    /// Only show what would happen
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
-    /// Revert the project's last `undo`, deleting the restored files again
-    #[arg(long, conflicts_with_all = ["by", "device", "since", "until"])]
+    /// Take back your last `undo` in the project
+    #[arg(long, conflicts_with_all = ["by", "device", "since", "until", "dry_run"])]
     back: bool,
 }
 
 impl UndoArgs {
-    /// Previews the deletions, asks for confirmation, and restores them.
+    /// Previews the undo, asks for confirmation, and runs it.
     ///
     /// # Errors
-    /// `Invalid` for a malformed time, or if there is no terminal and `--yes` is not given; errors from the
-    /// requests.
+    /// `Invalid` for a malformed time, or if there is no terminal and `--yes` is not given; `NotFound` if no
+    /// changes match; errors from the requests.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let project_path = ProjectPath::parse(&self.path)?;
         let server = self.server.find_for(context, &project_path)?;
-        let trash_path = format!("{}/trash", server.project_api_path(&project_path.project)?);
-        if self.back {
-            let deleted = server.request("DELETE", &format!("{trash_path}/restore"), None)?;
-            context.show(&deleted, |DeletedAgain { deleted }| {
-                format!("Deleted {} again\n", count(deleted, "item"))
-            })?;
-            return Ok(ExitCode::SUCCESS);
-        }
-        let now = Clock::system().now();
-        let parse_time = |text: &Option<String>| -> Result<Option<String>> {
-            text.as_ref().map(|text| time::parse(text, now).map(time::rfc3339)).transpose()
+        let api_path = format!("{}/undo", server.project_api_path(&project_path.project)?);
+        let Some(since) = &self.since else {
+            let response = request(&server, "Reverting the undo", "DELETE", &api_path, None)?;
+            return finish(context, &response, "");
         };
-        let selection = [
-            ("path", Some(project_path.path).filter(|path| !path.is_empty())),
-            ("by", self.by.clone()),
-            ("device", self.device.clone()),
-            ("since", parse_time(&self.since)?),
-            ("until", parse_time(&self.until)?),
-        ];
-        if !self.yes && !confirm_restore(&server, &trash_path, &selection)? {
-            return Ok(ExitCode::FAILURE);
+        let now = Clock::system().now();
+        let parse_time = |text: &str| time::parse(text, now).map(time::rfc3339_nanos);
+        let mut selection = ChangesToUndo {
+            since: parse_time(since)?,
+            until: self.until.as_deref().map(parse_time).transpose()?,
+            by: self.by,
+            device: self.device,
+            path: Some(project_path.path),
+            preview: true,
+        };
+        if !self.yes {
+            let response =
+                request(&server, "Reading the history", "POST", &api_path, Some(json!(selection)))?;
+            let limit = if context.options.verbose { usize::MAX } else { MAX_PREVIEWED };
+            let preview = format_preview(&decode(&response)?, limit);
+            if self.dry_run {
+                context.print(preview.trim_end(), &response);
+                return Ok(ExitCode::SUCCESS);
+            }
+            if !prompt::is_interactive() {
+                eprint!("{preview}");
+                return Err(Error::invalid("nothing was changed").with_hint("pass `--yes` to go ahead"));
+            }
+            if !prompt::confirm(&format!("{preview}Go ahead? [y/N] "))? {
+                return Ok(ExitCode::FAILURE);
+            }
         }
-        let body: Value =
-            selection.into_iter().map(|(name, value)| (name.to_owned(), json!(value))).collect();
-        let undone = server.request("POST", &format!("{trash_path}/restore"), Some(body))?;
-        context.show(&undone, |undone: RestoredFiles| format_restored(&undone))?;
-        Ok(ExitCode::SUCCESS)
+        selection.preview = false;
+        let response = request(&server, "Undoing", "POST", &api_path, Some(json!(selection)))?;
+        decode(&response)?;
+        let project = if self.path == "home" { String::new() } else { format!(" {}", self.path) };
+        finish(context, &response, &format!("To take this back, run `larder undo{project} --back`\n"))
     }
 }
 
-/// Previews the selected deletions and asks whether to restore them.
-fn confirm_restore(
-    server: &ApiServer,
-    trash_path: &str,
-    selection: &[(&str, Option<String>)],
-) -> Result<bool> {
-    let mut query = format!("{trash_path}?recursive=true");
-    for (name, value) in selection {
-        if let Some(value) = value {
-            write!(query, "&{name}={}", encoded(value)).expect("writing to a String succeeds");
-        }
-    }
-    let deletions: Vec<DeletedFile> = server.list_up_to(&query, MAX_PREVIEWED)?;
-    if deletions.is_empty() {
-        return Err(Error::not_found("no deletions match these options"));
-    }
-    let question = format!("{}Restore these? [y/N] ", summary(&deletions));
-    if prompt::is_interactive() {
-        return prompt::confirm(&question);
-    }
-    Err(Error::invalid(summary(&deletions).trim_end()).with_hint("pass `--yes` to restore them"))
+/// Sends a request, and shows a spinner with the text `step` meanwhile.
+fn request(server: &ApiServer, step: &str, method: &str, path: &str, body: Option<Value>) -> Result<Value> {
+    progress::show_during(|report| {
+        report(&TaskProgress { step: step.to_owned(), ..TaskProgress::default() });
+        server.request(method, path, body)
+    })
 }
 
-/// Summarizes who deleted what, newest first.
-fn summary(deletions: &[DeletedFile]) -> String {
-    let mut authors: Vec<(&ChangeAuthor, Vec<&DeletedFile>)> = Vec::new();
-    for deletion in deletions {
-        match authors.iter_mut().find(|(author, _)| **author == deletion.by) {
-            Some((_, files)) => files.push(deletion),
-            None => authors.push((&deletion.by, vec![deletion])),
-        }
+/// Decodes the response, and fails if no change matches. A mistyped name should not look like a success.
+fn decode(response: &Value) -> Result<UndoResult> {
+    let result: UndoResult = client::decode(response)?;
+    if change_count(&result) == 0 && result.problem_count == 0 {
+        let message = format!("no matching changes since {}", time::to_local(&result.since));
+        return Err(Error::not_found(message).with_hint("`larder versions PATH` shows who changed a file"));
     }
-    let mut text = String::new();
-    for (author, files) in authors {
-        let who = if *author == ChangeAuthor::default() { "Someone".to_owned() } else { author.to_string() };
-        let at_least = if files.len() >= MAX_PREVIEWED { "at least " } else { "" };
-        let names: Vec<_> =
-            files.iter().take(MAX_PATHS_PER_AUTHOR).map(|file| escape::line(&file.path)).collect();
-        let ellipsis = if files.len() > MAX_PATHS_PER_AUTHOR { ", ..." } else { "" };
-        let [last, first] =
-            [files.first(), files.last()].map(|file| file.map_or("", |file| file.deleted_at.as_str()));
-        let items = count(files.len() as u64, "item");
-        let who = escape::line(&who);
-        let time = format!("from {} to {}", time::to_local(first), time::to_local(last));
-        writeln!(text, "{who} deleted {at_least}{items} {time}: {}{ellipsis}", names.join(", "))
-            .expect("writing to a String succeeds");
-    }
-    text
+    Ok(result)
 }
 
-fn format_restored(undone: &RestoredFiles) -> String {
-    let contents = match undone.members {
-        0 => String::new(),
-        members => format!(", and {} inside them", count(members, "item")),
-    };
-    let mut text = format!("Restored {}{contents}\n", count(undone.restored, "item"));
-    for RestoreProblem { path, message, .. } in &undone.problems {
-        writeln!(text, "Could not restore {}: {}", escape::line(path), escape::line(message))
-            .expect("writing to a String succeeds");
+/// Prints the result, followed by `footer` if anything has changed.
+fn finish(context: &CliContext, response: &Value, footer: &str) -> Result<ExitCode> {
+    let result: UndoResult = client::decode(response)?;
+    let mut text = format!("Undid {}{}\n", count(change_count(&result), "change"), format_counts(&result));
+    text += &format_problems("Skipped", &result.problems, result.problem_count);
+    if change_count(&result) > 0 {
+        text += footer;
     }
-    if undone.restored > 0 {
-        text.push_str("To revert this, run `larder undo --back`\n");
+    context.print(text.trim_end(), response);
+    Ok(if result.problem_count == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn change_count(result: &UndoResult) -> u64 {
+    result.restored + result.reverted + result.moved + result.removed
+}
+
+/// Returns the nonzero counts in parentheses, with a leading space.
+fn format_counts(result: &UndoResult) -> String {
+    let UndoResult { restored, reverted, moved, removed, .. } = *result;
+    let mut parts = Vec::new();
+    for (amount, kind) in
+        [(reverted, "overwritten"), (restored, "deleted"), (moved, "moved"), (removed, "new")]
+    {
+        if amount > 0 {
+            parts.push(format!("{} {kind}", number(amount)));
+        }
+    }
+    if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) }
+}
+
+fn format_preview(preview: &UndoResult, limit: usize) -> String {
+    let total = change_count(preview);
+    let since = time::to_local(&preview.since);
+    let mut text =
+        format!("This undoes {} since {since}{}:\n", count(total, "change"), format_counts(preview));
+    for change in preview.changes.iter().take(limit) {
+        let verb = match change.action {
+            UndoAction::Restore => "restore",
+            UndoAction::Revert => "revert",
+            UndoAction::Move => "move",
+            UndoAction::Remove => "delete",
+        };
+        let from =
+            change.from.as_ref().map_or_else(String::new, |from| format!("{} -> ", output::path(from)));
+        text += &format!("  {verb:<8} {}\n", escape::line(&format!("{from}{}", output::path(&change.path))));
+    }
+    let unlisted = total - preview.changes.len().min(limit) as u64;
+    if unlisted > 0 {
+        text += &format!("  and {} more\n", number(unlisted));
+    }
+    text + &format_problems(
+        "It skips",
+        &preview.problems[..preview.problems.len().min(limit)],
+        preview.problem_count,
+    )
+}
+
+/// Lists the paths that a restore or an undo skipped, under a title that starts with `verb`.
+pub fn format_problems(verb: &str, problems: &[RestoreProblem], total: u64) -> String {
+    if total == 0 {
+        return String::new();
+    }
+    let mut text = format!("{verb} {}:\n", count(total, "item"));
+    for RestoreProblem { path, message, .. } in problems {
+        text += &format!("  {}: {}\n", escape::line(&output::path(path)), escape::line(message));
+    }
+    let unlisted = total.saturating_sub(problems.len() as u64);
+    if unlisted > 0 {
+        text += &format!("  and {} more\n", number(unlisted));
     }
     text
 }
@@ -159,25 +196,28 @@ fn format_restored(undone: &RestoredFiles) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
 
     #[test]
-    fn summary_groups_deletions_by_author() {
-        let by = |user: &str| ChangeAuthor { user: Some(user.to_owned()), device: Some("laptop".to_owned()) };
-        let deleted_file = |path: &str, at: &str, by: ChangeAuthor| DeletedFile {
-            path: path.to_owned(),
-            deleted_at: at.to_owned(),
-            by,
-            ..DeletedFile::default()
-        };
-        let deletions = [
-            deleted_file("a\u{1b}", "15:00", by("anna")),
-            deleted_file("x", "14:30", ChangeAuthor::default()),
-            deleted_file("b", "14:00", by("anna")),
-        ];
-        assert_eq!(
-            summary(&deletions),
-            "anna (laptop) deleted 2 items from 14:00 to 15:00: a\\x1b, b\n\
-             Someone deleted 1 item from 14:30 to 14:30: x\n"
-        );
+    fn preview_lists_changes_and_skipped_files() {
+        let preview = json!({
+            "since": "14:00", "restored": 1, "reverted": 1200, "moved": 0, "removed": 1,
+            "changes": [
+                { "action": "revert", "path": "a\u{1b}", "from": "a.locked" },
+                { "action": "remove", "path": "README", "from": null },
+                { "action": "restore", "path": "z", "from": null },
+            ],
+            "problem_count": 1,
+            "problems": [{ "path": "b", "code": "conflict", "message": "it has been changed again since" }],
+        });
+        expect![[r#"
+            This undoes 1,202 changes since 14:00 (1,200 overwritten, 1 deleted, 1 new):
+              revert   /a.locked -> /a\x1b
+              delete   /README
+              and 1,200 more
+            It skips 1 item:
+              /b: it has been changed again since
+        "#]]
+        .assert_eq(&format_preview(&decode(&preview).expect("the preview is valid"), 2));
     }
 }

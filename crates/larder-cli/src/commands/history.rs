@@ -1,9 +1,10 @@
 //! `larder versions`, `larder deleted` and `larder restore`.
 //!
-//! These commands use the REST API, either on a local drive (which may be a mirror) or, for a project that is
-//! not mounted here, on its server.
+//! These commands use the REST API of the local drive or of a server. A device only knows the history that it
+//! has seen, so it uses its own history only if its server is unreachable or does not know the path.
 
 use crate::api::api_server::{ApiServer, ServerOption};
+use crate::api::undo::format_problems;
 use crate::context::CliContext;
 use crate::output::{self, Table, count, size};
 use crate::project_path::{ProjectPath, is_local_path};
@@ -14,8 +15,9 @@ use larder_core::{DrivePath, Error, ErrorKind, Result};
 use larder_daemon::config::StoreSettings;
 use larder_daemon::config::data_directory::contains_drive;
 use larder_daemon::control::client;
-use larder_daemon::control::protocol::StoreRequest;
+use larder_daemon::control::protocol::{ControlRequest, StoreRequest};
 use larder_daemon::control::store::GcResponse;
+use larder_daemon::remote::project_url::ProjectUrl;
 use larder_daemon::time::{self, to_local};
 use larder_drive::Clock;
 use larder_rest_proto::{DeletedFile, FileType, FileVersion, RestoredFile, VersionToRestore};
@@ -27,12 +29,44 @@ use std::process::ExitCode;
 
 /// Maximum number of versions listed.
 const MAX_VERSIONS: usize = 2000;
+/// How long a device waits for its changes to be uploaded before it asks for the server's history.
+const UPLOAD_WAIT_MS: u64 = 3000;
+const LOCAL_HINT: &str = "to use this device's own history, add --local to both the listing and this command";
+
+/// Selects the history to use on a device.
+#[derive(Args, Clone, Copy, Debug)]
+struct LocalOption {
+    /// On a device, use its own history instead of the server's. It has only what the device has seen
+    #[arg(long)]
+    local: bool,
+}
+
+impl LocalOption {
+    fn or(self, source: Source) -> Source {
+        if self.local { Source::Device } else { source }
+    }
+}
+
+/// The history that a request may use on a device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Source {
+    /// The device's own history.
+    Device,
+    /// The server's history, because version numbers and cursors differ between the two.
+    Server,
+    /// The server's history if possible, and otherwise the device's.
+    Any,
+    /// Like `Any`, but a reachable server must have all changes, so that both agree on the previous version.
+    InSync,
+}
 
 /// List the versions of a file or folder, even a deleted one
 #[derive(Args, Debug)]
 pub struct VersionsArgs {
     /// A path in a mount, or a project path such as photos/2026
     path: PathBuf,
+    #[command(flatten)]
+    local: LocalOption,
 }
 
 /// List deleted files and folders that can be restored
@@ -51,12 +85,15 @@ pub struct DeletedArgs {
     /// all projects
     #[arg(long, conflicts_with_all = ["limit", "after"])]
     purge: bool,
+    #[command(flatten)]
+    local: LocalOption,
 }
 
 /// Restore one file or folder from its history
 ///
-/// Brings back an earlier version, or a deleted file or folder. To recover many files that were deleted in
-/// different places, use `larder undo`.
+/// Brings back an earlier version, or a deleted file or folder. With --at, every file in a folder gets the
+/// content that it had then, and newer files stay. To take back the changes of one user or device, use
+/// `larder undo`.
 #[derive(Args, Debug)]
 pub struct RestoreArgs {
     /// A path in a mount, or a project path. A folder is restored together with the files that were deleted
@@ -71,6 +108,8 @@ pub struct RestoreArgs {
     /// Restore to this path instead, which must not exist yet
     #[arg(long, value_name = "PATH")]
     to: Option<PathBuf>,
+    #[command(flatten)]
+    local: LocalOption,
 }
 
 /// One page of a folder's deleted entries.
@@ -90,13 +129,19 @@ struct PathHistory {
     project: Option<String>,
     /// The path within the project, in the REST API's format.
     path: String,
+    /// The data directory of the local drive, which may be a device's mirror.
+    store: Option<StoreSettings>,
 }
 
 impl VersionsArgs {
     /// Lists the versions, oldest first.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let history = PathHistory::find(context, &self.path)?;
-        let versions: Vec<Value> = history.server.list_up_to(&history.list_path("versions"), MAX_VERSIONS)?;
+        let versions: Vec<Value> =
+            history.request(context, self.local.or(Source::Any), |server, api_path| {
+                server
+                    .list_up_to(&format!("{api_path}/versions?path={}", encoded(&history.path)), MAX_VERSIONS)
+            })?;
         context.show(&versions.into_iter().rev().collect(), |versions: Vec<FileVersion>| {
             format_versions(&versions)
         })?;
@@ -132,7 +177,11 @@ impl DeletedArgs {
     }
 
     fn list(&self, context: &CliContext, folder: &PathHistory, title: &str) -> Result<()> {
-        let page = folder.server.page::<Value>(&folder.list_path("trash"), self.after.clone(), self.limit)?;
+        let source = self.local.or(if self.after.is_some() { Source::Server } else { Source::Any });
+        let page = folder.request(context, source, |server, api_path| {
+            let list_path = format!("{api_path}/trash?path={}", encoded(&folder.path));
+            server.page::<Value>(&list_path, self.after.clone(), self.limit)
+        })?;
         let response =
             json!({ "path": output::path(&folder.path), "deleted": page.items, "next": page.next_cursor });
         context.show(&response, |page| format!("{title}{}", deleted(&page)))
@@ -140,18 +189,24 @@ impl DeletedArgs {
 }
 
 impl RestoreArgs {
-    /// Restores the file or folder and prints its path.
+    /// Restores the file or folder, and prints what has changed. Fails if any path could not be restored.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let at =
             self.at.map(|at| time::parse(&at, Clock::system().now())).transpose()?.map(time::rfc3339_nanos);
         let history = PathHistory::find(context, &self.path)?;
         let to = self.to.map(|to| history.resolve_in_same_project(&self.path, &to)).transpose()?;
-        let PathHistory { server, api_path, path, .. } = history;
-        let version = VersionToRestore { path, number: self.version, at, to };
-        let response =
-            server.request("POST", &format!("{api_path}/versions/restore"), Some(json!(version)))?;
-        context.show(&response, |response| format_restored(&response))?;
-        Ok(ExitCode::SUCCESS)
+        let version = VersionToRestore { path: history.path.clone(), number: self.version, at, to };
+        let source = match (version.number, &version.at) {
+            (Some(_), _) => Source::Server,
+            (None, Some(_)) => Source::Any,
+            (None, None) => Source::InSync,
+        };
+        let response = history.request(context, self.local.or(source), |server, api_path| {
+            server.request("POST", &format!("{api_path}/versions/restore"), Some(json!(version)))
+        })?;
+        let restored: RestoredFile = client::decode(&response)?;
+        context.print(format_restored(&restored).trim_end(), &response);
+        Ok(if restored.problem_count == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 }
 
@@ -166,8 +221,14 @@ impl PathHistory {
 
     fn in_drive(store: StoreSettings, path: Vec<u8>) -> Result<Self> {
         let text = DrivePath::parse(&path)?.to_text();
-        let server = ApiServer::for_history(store, path);
-        Ok(Self { server, api_path: format!("/api/projects/{HOME}"), project: None, path: text })
+        let server = ApiServer::for_history(store.clone(), path);
+        Ok(Self {
+            server,
+            api_path: format!("/api/projects/{HOME}"),
+            project: None,
+            path: text,
+            store: Some(store),
+        })
     }
 
     /// Interprets `argument` as `PROJECT/PATH`.
@@ -186,13 +247,54 @@ impl PathHistory {
             Err(error) if error.kind() == ErrorKind::NotFound && contains_drive(&context.store()?.data) => {
                 Ok(None)
             }
-            api_path => Ok(Some(Self { api_path: api_path?, server, project: Some(project), path })),
+            api_path => {
+                Ok(Some(Self { api_path: api_path?, server, project: Some(project), path, store: None }))
+            }
         }
     }
 
-    /// Returns the API path that lists `name` (`versions` or `trash`) for this path.
-    fn list_path(&self, name: &str) -> String {
-        format!("{}/{name}?path={}", self.api_path, encoded(&self.path))
+    /// Calls `send` with the server that has the history, and with the API path of the project there.
+    fn request<T>(
+        &self,
+        context: &CliContext,
+        source: Source,
+        send: impl Fn(&ApiServer, &str) -> Result<T>,
+    ) -> Result<T> {
+        let own_history = || send(&self.server, &self.api_path);
+        let Some(store) = self.store.as_ref().filter(|_| source != Source::Device) else {
+            return own_history();
+        };
+        // Other users of this machine cannot read the data directory, and go through the mount.
+        let Ok(Some(url)) = ProjectUrl::read(&store.data) else { return own_history() };
+        // Read first, so that a restore never runs in both places because its response was lost.
+        let connected = ServerOption::default()
+            .or(Some(&url.server))
+            .find(context)
+            .and_then(|server| Ok((server.project_api_path(url.stable_id())?, server)));
+        let (api_path, server) = match connected {
+            Ok(connected) => connected,
+            Err(error) if source == Source::Server => return Err(error.with_hint(LOCAL_HINT)),
+            Err(error) => {
+                let reason = escape::line(error.message());
+                eprintln!("larder: using this device's own history, which may be incomplete: {reason}");
+                return own_history();
+            }
+        };
+        if let Err(error) = client::send_to_running(store, &ControlRequest::Push { wait_ms: UPLOAD_WAIT_MS })
+        {
+            if source == Source::InSync {
+                return Err(error.with_hint("wait for the upload, choose a time with --at, or add --local"));
+            }
+            eprintln!("larder: the server's history may be incomplete: {}", escape::line(error.message()));
+        }
+        match send(&server, &api_path) {
+            Err(error) if error.kind() == ErrorKind::NotFound && source != Source::Server => {
+                let found = own_history().map_err(|_| error)?;
+                eprintln!("larder: used this device's own history, because the server's does not have this");
+                Ok(found)
+            }
+            result => result,
+        }
     }
 
     /// Resolves `destination_path`, which must be in the same project. `original` is the argument that `self`
@@ -271,17 +373,21 @@ fn deleted(page: &DeletedPage) -> String {
 
 fn format_restored(response: &RestoredFile) -> String {
     let path = escape::line(&output::path(&response.file.path)).into_owned();
-    let members = match response.members {
-        0 => String::new(),
-        1 => ", including 1 file or folder".to_owned(),
-        members => format!(", including {members} files and folders"),
+    let RestoredFile { restored, reverted, skipped, problem_count, .. } = *response;
+    let mut text = match (response.file.kind, restored + reverted) {
+        (_, 0) if problem_count == 0 => format!("Nothing to restore: {path} has not changed since then\n"),
+        (FileType::Folder, _) => {
+            format!(
+                "Restored {path}: {} brought back, {} reverted\n",
+                count(restored, "item"),
+                count(reverted, "file")
+            )
+        }
+        _ => format!("Restored {path}\n"),
     };
-    let not_restored = match response.left {
-        0 => String::new(),
-        not_restored => format!(
-            "{not_restored} files and folders that were deleted at other times were not restored: list them with \
-             `larder deleted {path}`\n"
-        ),
-    };
-    format!("Restored {path}{members}\n{not_restored}")
+    if skipped > 0 {
+        let items = count(skipped, "item");
+        text += &format!("Left out {items} deleted at other times: list them with `larder deleted {path}`\n");
+    }
+    text + &format_problems("Could not restore", &response.problems, problem_count)
 }

@@ -1,8 +1,9 @@
-//! Lists and bulk-restores the deleted files of a whole project, filtered by path, time and author.
+//! Lists the deleted files of a whole project by path, time and author, and restores many of them at once.
 
 use super::drive_call::DriveCall;
 use super::folder::ENTRY_BYTES;
 use super::trash::{self, DeletionDescriber};
+use super::undo::describe_problems;
 use super::{actor, open_project, parse_path, past};
 use crate::call::ApiCall;
 use crate::page::{MAX_PAGE_TEXT_BYTES, PageRequest, invalid_cursor};
@@ -11,8 +12,8 @@ use crate::parameters::ParameterFormat::{Flag, OneOf, Text, Time};
 use crate::reply::{HandlerResult, Reply};
 use larder_api_common::{Failure, Query};
 use larder_core::{DrivePath, NodeId, Result, Timestamp};
-use larder_drive::{DeletionFilter, DeletionMatch};
-use larder_rest_proto::{DeletedAgain, RestoreProblem, RestoredFiles, time};
+use larder_drive::{ChangeFilter, DeletionMatch};
+use larder_rest_proto::RestoredFiles;
 use larder_services::{ProjectAction, RecordPage};
 use larder_store::catalog::RecordCursor;
 use serde::Deserialize;
@@ -33,24 +34,12 @@ pub(crate) const PARAMETERS: [Parameter; 7] = [
 /// The parameters that only apply to a recursive list.
 const RECURSIVE_ONLY: [&str; 5] = ["sort", "by", "device", "since", "until"];
 
-/// The deleted files to restore: either those in `ids`, or all that match the other fields.
+/// The deleted files to restore.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct DeletionsToRestore {
     /// IDs from the list of deleted files.
-    ids: Option<Vec<String>>,
-    /// Only files deleted under this folder.
-    path: Option<String>,
-    /// Only files deleted by the user with this name.
-    by: Option<String>,
-    /// Only files deleted on the device with this name.
-    device: Option<String>,
-    /// Only files deleted since this time.
-    #[schema(format = DateTime)]
-    since: Option<String>,
-    /// Only files deleted until this time.
-    #[schema(format = DateTime)]
-    until: Option<String>,
+    ids: Vec<String>,
 }
 
 /// Lists what was deleted from the folder in the query or, with `recursive`, anywhere at or under it.
@@ -71,7 +60,7 @@ fn list_recursive(call: &ApiCall, query: &Query<'_>) -> HandlerResult {
     if query.text("sort")?.is_some_and(|sort| sort != "deleted_at") {
         return Err(Failure::invalid("sort", "expected deleted_at"));
     }
-    let filter = DeletionFilter {
+    let filter = ChangeFilter {
         path: parse_path("path", &folder_text)?,
         user: query.non_empty("by")?,
         device: query.non_empty("device")?,
@@ -100,46 +89,17 @@ fn list_recursive(call: &ApiCall, query: &Query<'_>) -> HandlerResult {
 
 /// Restores many deleted files at once.
 pub(crate) fn restore(call: &ApiCall) -> HandlerResult {
-    let DeletionsToRestore { ids, path, by: user, device, since, until } = call.json()?;
-    let has_filter = [&path, &user, &device, &since, &until].into_iter().any(Option::is_some);
-    if has_filter == ids.is_some() {
-        return Err(Failure::invalid("ids", "expected either IDs or a filter"));
-    }
-    let parse_time = |name: &str, text: Option<String>| text.map(|text| time::parse(name, &text)).transpose();
-    let filter = DeletionFilter {
-        path: parse_path("path", &path.unwrap_or_default())?,
-        user,
-        device,
-        since: parse_time("since", since)?,
-        until: parse_time("until", until)?,
-    };
+    let DeletionsToRestore { ids } = call.json()?;
     let handle = open_project(call, ProjectAction::Write)?;
     let actor = actor(&handle, call.require_caller()?);
-    let restored = match ids {
-        None => handle.drive.history().undelete_selected(&actor, &filter)?,
-        Some(ids) => {
-            let deletions = ids.iter().map(|id| trash::find_deleted(call, &handle, id));
-            handle.drive.history().undelete_many(&actor, deletions.collect::<Result<_, _>>()?)?
-        }
-    };
-    let problem = |(path, error): &(DrivePath, larder_core::Error)| RestoreProblem {
-        path: path.to_text(),
-        code: error.code().as_str().to_owned(),
-        message: error.message().to_owned(),
-    };
+    let deletions = ids.iter().map(|id| trash::find_deleted(call, &handle, id));
+    let restored = handle.drive.history().undelete_many(&actor, deletions.collect::<Result<_, _>>()?)?;
     Ok(Reply::ok(&RestoredFiles {
         restored: restored.paths.len() as u64,
         members: restored.descendants,
-        paths: restored.paths.iter().take(MAX_LISTED_PATHS).map(larder_core::DrivePath::to_text).collect(),
-        problems: restored.problems.iter().map(problem).collect(),
+        paths: restored.paths.iter().take(MAX_LISTED_PATHS).map(DrivePath::to_text).collect(),
+        problems: describe_problems(&restored.problems, MAX_PAGE_TEXT_BYTES),
     }))
-}
-
-/// Undoes the last bulk restore, by deleting the files that it restored.
-pub(crate) fn undo_restore(call: &ApiCall) -> HandlerResult {
-    let handle = open_project(call, ProjectAction::Write)?;
-    let deleted = handle.drive.history().undo_bulk_restore(&actor(&handle, call.require_caller()?))?;
-    Ok(Reply::ok(&DeletedAgain { deleted }))
 }
 
 /// Decodes a cursor to the position of the previous page's last entry.

@@ -110,21 +110,37 @@ impl MountUser<'_> {
         path: &DrivePath,
         point: RestorePoint,
     ) -> Result<RestorePoint> {
-        if self.check_location(drive, path)?.is_some_and(|node| node.is_folder()) {
+        let current = self.check_location(drive, path)?;
+        if current.as_ref().is_some_and(Node::is_folder) {
             // The folder may contain files that only other users may change.
             return Err(requires_root_error(
                 "only root may restore in a folder that still exists, except for single files",
             ));
         }
         let state = drive.history().state_to_restore(path, point)?;
+        if current.is_some_and(|node| node.id != state.node.id && (node.nlink > 1 || !node.is_file())) {
+            // The user may only be allowed to write to the file, but this restore would change its folder.
+            return Err(requires_root_error("only root may replace a link"));
+        }
         let is_allowed = if state.node.is_folder() {
-            // Only allow undeleting the folder, which keeps its original owners and modes. Any other restore
-            // would make a copy, which gets new owners and modes.
+            // Only allow undeleting the folder as it is. Any other restore may copy files from elsewhere.
             state.node.nlink == 0 && !matches!(point, RestorePoint::At(_))
         } else {
             (self.may_read)(&state.node)
         };
-        if is_allowed { Ok(RestorePoint::Version(state.number)) } else { Err(private_content_error()) }
+        if !is_allowed {
+            return Err(private_content_error());
+        }
+        if state.number > 0 {
+            return Ok(RestorePoint::Version(state.number));
+        }
+        // A state that was looked up by time has no number.
+        let versions = drive.history().versions_near(path, point)?;
+        let version = versions
+            .iter()
+            .find(|version| version.node.id == state.node.id && version.node.content == state.node.content);
+        let version = version.ok_or_else(|| requires_root_error("only root may restore an empty state"))?;
+        Ok(RestorePoint::Version(version.number))
     }
 }
 

@@ -24,6 +24,7 @@ pub(crate) mod past;
 mod planned_change;
 pub(super) mod search;
 pub(super) mod trash;
+pub(super) mod undo;
 pub(super) mod update;
 pub(super) mod versions;
 

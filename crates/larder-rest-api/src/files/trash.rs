@@ -4,6 +4,7 @@
 
 use super::drive_call::DriveCall;
 use super::folder::ENTRY_BYTES;
+use super::undo::describe_problems;
 use super::{actor, open_project, parse_path};
 use crate::call::ApiCall;
 use crate::create::run_idempotent;
@@ -15,6 +16,9 @@ use larder_drive::{DeletedEntry, Drive, Restored};
 use larder_rest_proto::{DeletedFile, FileType, RestoredFile, time};
 use larder_services::{ProjectAction, ProjectHandle, RecordPage, Services};
 use larder_store::catalog::{Author, Deleted, RecordCursor};
+
+/// Maximum total length of the problems in the response to a restore, which is stored with its idempotency key.
+const MAX_PROBLEM_TEXT_BYTES: usize = 8 << 10;
 
 /// Describes a deleted file, leaving out `id` and `items`, which only a server can provide.
 fn deleted_file(path: &DrivePath, entry: &DeletedEntry, author: Author) -> DeletedFile {
@@ -31,10 +35,20 @@ fn deleted_file(path: &DrivePath, entry: &DeletedEntry, author: Author) -> Delet
     }
 }
 
-/// Builds the response to a restore.
-pub(super) fn result(call: &DriveCall<'_>, result: &Restored) -> HandlerResult {
-    let file = call.describer().entry(&result.path, &result.node)?;
-    Ok(Reply::ok(&RestoredFile { file, members: result.descendants, left: result.skipped }))
+/// Runs `restore` and builds the response.
+pub(super) fn respond(call: &DriveCall<'_>, restore: impl FnOnce() -> Result<Restored>) -> HandlerResult {
+    let started_at = call.drive.now();
+    let restored = restore()?;
+    Ok(Reply::ok(&RestoredFile {
+        file: call.describer().entry(&restored.path, &restored.node)?,
+        restored: restored.recreated,
+        reverted: restored.reverted,
+        skipped: restored.skipped,
+        problem_count: restored.problems.count,
+        problems: describe_problems(&restored.problems, MAX_PROBLEM_TEXT_BYTES),
+        started_at: time::rfc3339(started_at),
+        finished_at: time::rfc3339(call.drive.now()),
+    }))
 }
 
 /// Builds the descriptions of a project's deleted files.
@@ -100,7 +114,7 @@ pub(crate) fn restore(call: &ApiCall) -> HandlerResult {
         let deletion = find_deleted(call, &handle, call.param("id"))?;
         let mut call = DriveCall::in_project(call, &handle)?;
         call.actor.op_id = ids.map(|ids| ids.id(0));
-        result(&call, &call.drive.history().undelete(&call.actor, &deletion, to.as_ref())?)
+        respond(&call, || call.drive.history().undelete(&call.actor, &deletion, to.as_ref()))
     })
 }
 

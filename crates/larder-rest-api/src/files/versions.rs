@@ -1,7 +1,7 @@
 //! Earlier versions of a path: lists them, restores one, or permanently deletes one.
 
 use super::drive_call::{DriveCall, requires_root_error};
-use super::trash::result;
+use super::trash::respond;
 use super::{actor, open_project, parse_path};
 use crate::call::{ApiCall, json};
 use crate::create::run_idempotent;
@@ -124,7 +124,7 @@ impl RestoreRequest {
             Some(user) => user.check_restore(call.drive, &self.path, self.point)?,
             None => self.point,
         };
-        result(call, &call.drive.history().restore(&call.actor, &self.path, point, self.to.as_ref())?)
+        respond(call, || call.drive.history().restore(&call.actor, &self.path, point, self.to.as_ref()))
     }
 }
 

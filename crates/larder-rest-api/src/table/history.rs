@@ -2,11 +2,11 @@
 
 use crate::access::AccessRule::{self, Project, Writer};
 use crate::endpoint::Endpoint;
-use crate::files::{bulk_restore, past, trash, update, versions};
+use crate::files::{bulk_restore, past, trash, undo, update, versions};
 use crate::jobs;
 use crate::parameters::ParameterFormat::{RequiredText, Text, Time};
 use larder_rest_proto::{
-    DeletedAgain, DeletedFile, FileVersion, RestoredFile, RestoredFiles, VersionToRestore,
+    ChangesToUndo, DeletedFile, FileVersion, RestoredFile, RestoredFiles, UndoResult, VersionToRestore,
 };
 use larder_services::ProjectAction;
 
@@ -22,15 +22,23 @@ pub(super) const LIST_DELETED: Endpoint =
         .on_drive(trash::list);
 pub(super) const RESTORE_MANY: Endpoint =
     Endpoint::new("POST", "/api/projects/{project}/trash/restore", WRITE, bulk_restore::restore)
-        .summary("Restores many deleted files at once, selected by ID, or by user, device or time.")
+        .summary("Restores many deleted files at once.")
         .takes::<bulk_restore::DeletionsToRestore>()
         .body_limit(update::BODY_BYTES, update::MEMORY_BYTES)
         .returns::<RestoredFiles>(200)
         .as_job();
-pub(super) const UNDO_RESTORE: Endpoint =
-    Endpoint::new("DELETE", "/api/projects/{project}/trash/restore", WRITE, bulk_restore::undo_restore)
-        .summary("Undoes the last bulk restore by deleting the restored files again.")
-        .returns::<DeletedAgain>(200);
+pub(super) const UNDO: Endpoint = Endpoint::new("POST", "/api/projects/{project}/undo", WRITE, undo::undo)
+    .summary("Takes back the changes of a user or device, and keeps everyone else's work.")
+    .takes::<ChangesToUndo>()
+    .returns::<UndoResult>(200)
+    .large_response()
+    .as_job();
+pub(super) const REVERT_UNDO: Endpoint =
+    Endpoint::new("DELETE", "/api/projects/{project}/undo", WRITE, undo::revert)
+        .summary("Takes back the caller's last undo, or their last restore of many deleted files.")
+        .returns::<UndoResult>(200)
+        .large_response()
+        .as_job();
 pub(super) const RESTORE_DELETED: Endpoint =
     Endpoint::new("POST", "/api/projects/{project}/trash/{id}/restore", WRITE, trash::restore)
         .summary("Restores a deleted file, or a folder with everything that was deleted with it.")

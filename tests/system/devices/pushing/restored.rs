@@ -122,7 +122,7 @@ fn device_keeps_pushed_files_that_a_restored_server_lost() {
     assert_free_is_rejected();
     world.proxy.drop_requests_to(None);
     assert!(within(SYNC_TIMEOUT, || device.names() == ["before"]), "{:?}", device.names());
-    let is_reported = || device.env.log().contains("`larder deleted` lists them");
+    let is_reported = || device.env.log().contains("`larder deleted --local` lists them");
     assert!(within(SYNC_TIMEOUT, is_reported), "{}", device.env.log());
     device.env.run(&["restore", &path_string(device.path("new"))], 60).ok();
     device.push();

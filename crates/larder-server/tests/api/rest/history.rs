@@ -176,15 +176,26 @@ fn one_users_deletions_can_be_restored_together() {
         world.clock.advance(1_000_000_000);
         send(&world, Ok(by), "POST /api/projects/home/trash/restore", &[], &body)
     };
-    restore(&vic, json!({ "by": "ann" })).assert_problem(403, "denied");
+    restore(&vic, json!({ "ids": [] })).assert_problem(403, "denied");
     restore(&phone, json!({})).assert_problem(400, "invalid");
-    let response = restore(&phone, json!({ "by": "ann", "device": "laptop" })).json();
-    assert_eq!((&response["restored"], &response["problems"]), (&json!(3), &json!([])));
+
+    let undo = |preview: bool| {
+        world.clock.advance(1_000_000_000);
+        let since = "2026-01-01T00:00:00Z";
+        let body = json!({ "by": "ann", "device": "laptop", "since": since, "preview": preview });
+        ok(&world, &phone, "POST /api/projects/home/undo", body)
+    };
     let listed = |path: &str| paths(&read(&world, &vic, path)).join(" ");
+    let preview = undo(true);
+    assert_eq!((&preview["restored"], &preview["problems"]), (&json!(3), &json!([])));
+    assert_eq!(preview["changes"][0], json!({ "action": "restore", "path": "folder/a", "from": null }));
+    assert_eq!(listed("entries?path=folder"), "folder/c");
+    assert_eq!(undo(false), preview);
     assert_eq!(listed("entries?path=folder"), "folder/a folder/b folder/c");
 
-    let again = ok(&world, &phone, "DELETE /api/projects/home/trash/restore", Value::Null);
-    assert_eq!((again, listed("entries")), (json!({ "deleted": 3 }), "folder".to_owned()));
+    world.clock.advance(1_000_000_000);
+    let reverted = ok(&world, &phone, "DELETE /api/projects/home/undo", Value::Null);
+    assert_eq!((&reverted["removed"], listed("entries")), (&json!(3), "folder".to_owned()));
     let ids: Vec<Value> = read(&world, &vic, "trash?recursive")["items"]
         .as_array()
         .expect("there is a list")

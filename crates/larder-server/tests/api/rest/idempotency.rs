@@ -54,6 +54,8 @@ const NON_CREATING_ENDPOINTS: &[&str] = &[
     "/api/projects/{project}/archives",
     // A retry finds nothing left to restore.
     "/api/projects/{project}/trash/restore",
+    // A retry finds nothing left to undo.
+    "/api/projects/{project}/undo",
     // A retry with the same number replaces the chunk.
     "/api/uploads/{id}/chunks/{number}",
     // A repeated command finds its work already done.

@@ -1,0 +1,171 @@
+//! Tests the history through real frontends: what a device knows about it, and that views of the past, restores
+//! and undos are exact whichever frontend made the changes. `larder-drive` has a more thorough model test.
+
+#![cfg(target_os = "linux")]
+
+use crate::support::http::{Client, JSON};
+use crate::support::server::TestEnv;
+use crate::support::world::{Device, World};
+use crate::support::{eventually, missing_requirement, scaled, skip};
+use larder_testkit::Random;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+const TIMEOUT_SECS: u64 = 300;
+
+/// Every path with its content; `None` for folders.
+type Snapshot = BTreeMap<String, Option<Vec<u8>>>;
+
+fn now() -> String {
+    jiff::Timestamp::now().to_string()
+}
+
+/// Reads the tree through the API, as of `time`.
+fn snapshot(client: &mut Client, time: &str) -> Snapshot {
+    let mut tree = Snapshot::new();
+    let mut folders = vec![String::new()];
+    while let Some(folder) = folders.pop() {
+        let url = format!("/api/projects/home/entries?path={folder}&at={time}");
+        for entry in client.ok("GET", &url, &[], b"").json()["items"].as_array().expect("there is a list") {
+            let path = entry["path"].as_str().expect("there is a path").to_owned();
+            if entry["type"] == "folder" {
+                folders.push(path.clone());
+                tree.insert(path, None);
+            } else {
+                let url = format!("/api/projects/home/files/{path}?at={time}");
+                tree.insert(path, Some(client.ok("GET", &url, &[], b"").body));
+            }
+        }
+    }
+    tree
+}
+
+/// Reads the tree in a mount. Returns `None` if the tree changes meanwhile.
+fn mounted_tree(root: &Path) -> Option<Snapshot> {
+    let mut tree = Snapshot::new();
+    let mut folders = vec![root.to_path_buf()];
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(folder).ok()? {
+            let path = entry.ok()?.path();
+            let content = if path.is_dir() { None } else { Some(fs::read(&path).ok()?) };
+            tree.insert(path.strip_prefix(root).ok()?.to_str()?.to_owned(), content);
+            folders.extend(path.is_dir().then_some(path));
+        }
+    }
+    Some(tree)
+}
+
+/// Makes a random change in the mount `root`, or through WebDAV if there is none. Many changes are impossible,
+/// for example because their folder does not exist, and fail without any effect.
+fn change(random: &mut Random, client: &mut Client, root: Option<&Path>, content: &str) {
+    let mut path = || *random.choose(&["a", "b", "c", "a/a", "a/b", "b/a", "a/a/c"]);
+    let (from, to) = (path(), path());
+    let kind = random.below(9);
+    let Some(root) = root else {
+        let (method, body) = match kind {
+            0..3 => ("PUT", content),
+            3..5 => ("MKCOL", ""),
+            5 => ("DELETE", ""),
+            _ => ("MOVE", ""),
+        };
+        let headers = [("Destination", &*format!("/dav/home/{to}"))];
+        client.send(method, &format!("/dav/home/{from}"), &headers, body.as_bytes()).expect("a response");
+        return;
+    };
+    let (from, to) = (root.join(from), root.join(to));
+    let _ = match kind {
+        0..3 => fs::write(from, content),
+        3..5 => fs::create_dir(from),
+        5 => fs::remove_file(&from).or_else(|_| fs::remove_dir_all(from)),
+        6 => fs::hard_link(from, to),
+        _ => fs::rename(from, to),
+    };
+}
+
+fn post(client: &mut Client, endpoint: &str, body: Value) -> Value {
+    client.ok("POST", &format!("/api/projects/home/{endpoint}"), &[JSON], body.to_string().as_bytes()).json()
+}
+
+/// Waits until the server and `device` agree, and returns the time and the tree.
+fn settle(world: &World, device: &Device) -> (String, Snapshot) {
+    device.push();
+    let tree = mounted_tree(&world.server_env.mount_point()).expect("the tree is at rest");
+    assert!(eventually(|| mounted_tree(&device.env.mount_point()).as_ref() == Some(&tree)), "{tree:?}");
+    (now(), tree)
+}
+
+#[test]
+fn the_past_is_exact_whichever_frontend_made_the_changes() {
+    if let Some(reason) = missing_requirement(true, &[]) {
+        return skip(&reason);
+    }
+    let world = World::start_in(TestEnv::new().with_mount(TIMEOUT_SECS * scaled(1)));
+    let device = world.device_with_role("editor");
+    let (server_mount, device_mount) = (world.server_env.mount_point(), device.env.mount_point());
+    let mut client = world.server().client();
+    let mut random = Random::seeded();
+    let mut moments = vec![settle(&world, &device)];
+    for round in 0..scaled(4) {
+        for step in 0..12 {
+            let root = *random.choose(&[None, Some(&*server_mount), Some(&*device_mount)]);
+            change(&mut random, &mut client, root, &format!("{round}.{step}"));
+            moments.push(settle(&world, &device));
+        }
+
+        // The device's user makes several changes, which reach the server together and are undone.
+        let (since, before) = moments.last().expect("there is a moment").clone();
+        for step in 0..8 {
+            change(&mut random, &mut client, Some(&device_mount), &format!("{round}.{step} undone"));
+        }
+        moments.push(settle(&world, &device));
+        let undone = post(&mut client, "undo", json!({ "by": "guest", "since": since }));
+        moments.push(settle(&world, &device));
+        assert_eq!((&moments[moments.len() - 1].1, &undone["problems"]), (&before, &json!([])));
+
+        let (time, then) = random.choose(&moments).clone();
+        let restored = post(&mut client, "versions/restore", json!({ "path": "", "at": time }));
+        let (time, tree) = settle(&world, &device);
+        for (path, content) in then {
+            let problems = restored["problems"].as_array().expect("there is a list");
+            let is_reported = problems.iter().any(|problem| problem["path"] == path);
+            assert_eq!(tree.get(&path) != Some(&content), is_reported, "{path}: {restored}");
+        }
+        moments.push((time, tree));
+    }
+    for (time, tree) in &moments {
+        assert_eq!(&snapshot(&mut client, time), tree, "at {time}");
+    }
+    world.shut_down(vec![device]);
+}
+
+#[test]
+fn a_device_uses_the_servers_history_unless_it_is_offline() {
+    let Some(world) = World::new() else { return };
+    let put =
+        |name: &str, body: &[u8]| world.server().client().ok("PUT", &format!("/dav/home/{name}"), &[], body);
+    put("doc", b"first");
+    put("gone", b"deleted before the first mount");
+    world.server().client().ok("DELETE", "/dav/home/gone", &[], b"");
+    let time = now();
+    put("doc", b"second");
+    let device = world.device();
+    device.write("doc", b"third");
+    let [doc, gone] = ["doc", "gone"].map(|name| device.path(name).display().to_string());
+    let count = |arguments: &[&str]| device.env.json(arguments, 60).as_array().map(Vec::len);
+    assert_eq!(count(&["versions", &doc]), Some(3));
+    assert_eq!(count(&["versions", &doc, "--local"]), Some(2));
+
+    assert_eq!(device.env.run(&["restore", &doc, "--at", &time], 60).ok().stdout, "Restored /doc\n");
+    device.env.run(&["restore", &gone], 60).ok();
+    assert!(eventually(|| device.names() == ["doc", "gone"] && device.read("doc") == b"first"));
+
+    world.disconnect();
+    device.write("doc", b"offline");
+    let offline = device.env.run(&["restore", &doc], 60).ok();
+    assert!(offline.stderr.contains("using this device's own history"), "{offline}");
+    assert_eq!(device.read("doc"), b"first");
+    world.reconnect();
+    world.shut_down(vec![device]);
+}
