@@ -204,26 +204,6 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
-    "/api/auth/passkey-requirement": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        /**
-         * Sets whether password logins also require a passkey.
-         * @description Any user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are rejected.
-         */
-        put: operations["put_api_auth_passkey_requirement"];
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
     "/api/auth/passkey-options": {
         parameters: {
             query?: never;
@@ -238,6 +218,26 @@ export interface paths {
          * @description Any user, with the password or a session created in the last 10 minutes. Tokens are rejected.
          */
         post: operations["post_api_auth_passkey_options"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/auth/passkey-requirement": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /**
+         * Sets whether password logins also require a passkey.
+         * @description Any user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are rejected.
+         */
+        put: operations["put_api_auth_passkey_requirement"];
+        post?: never;
         delete?: never;
         options?: never;
         head?: never;
@@ -488,6 +488,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/devices/{id}/commands": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Tells one of the caller's online devices to pause, resume, free space or resolve a conflict.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
+         */
+        post: operations["post_api_devices_id_commands"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/devices/{id}/folders": {
         parameters: {
             query?: never;
@@ -526,26 +546,6 @@ export interface paths {
          */
         put: operations["put_api_devices_id_limits"];
         post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/api/devices/{id}/commands": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        /**
-         * Tells one of the caller's online devices to pause, resume, free space or resolve a conflict.
-         * @description Any user. To make changes, an app password needs the `admin` scope.
-         */
-        post: operations["post_api_devices_id_commands"];
         delete?: never;
         options?: never;
         head?: never;
@@ -1477,15 +1477,11 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Restores many deleted files at once, selected by ID, or by user, device or time.
+         * Restores many deleted files at once.
          * @description Owners and editors of the project.
          */
         post: operations["post_api_projects_project_trash_restore"];
-        /**
-         * Undoes the last bulk restore by deleting the restored files again.
-         * @description Owners and editors of the project.
-         */
-        delete: operations["delete_api_projects_project_trash_restore"];
+        delete?: never;
         options?: never;
         head?: never;
         patch?: never;
@@ -1526,6 +1522,30 @@ export interface paths {
          */
         post: operations["post_api_projects_project_trash_id_restore"];
         delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/projects/{project}/undo": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Takes back the changes of a user or device, and keeps everyone else's work.
+         * @description Owners and editors of the project.
+         */
+        post: operations["post_api_projects_project_undo"];
+        /**
+         * Takes back the project's last undo, or its last restore of many deleted files.
+         * @description Owners and editors of the project.
+         */
+        delete: operations["delete_api_projects_project_undo"];
         options?: never;
         head?: never;
         patch?: never;
@@ -2678,6 +2698,27 @@ export interface components {
             /** @description The number of devices and app passwords that remain valid. */
             devices: number;
         };
+        /** @description Selects the changes to take back. */
+        ChangesToUndo: {
+            /** @description Only changes by the user with this name. */
+            by?: string | null;
+            /** @description Only changes made on the device with this name. */
+            device?: string | null;
+            /** @description Only changes at or under this path. */
+            path?: string | null;
+            /** @description Report what would happen, and change nothing. */
+            preview?: boolean;
+            /**
+             * Format: date-time
+             * @description Only changes since this time.
+             */
+            since: string;
+            /**
+             * Format: date-time
+             * @description Only changes until this time.
+             */
+            until?: string | null;
+        };
         /** @description A range of consecutive chunks. */
         ChunkRange: {
             /**
@@ -2726,14 +2767,6 @@ export interface components {
             /** @description The current password. Required when using a session. */
             current_password?: string | null;
         };
-        /** @description The result of deleting restored files again. */
-        DeletedAgain: {
-            /**
-             * Format: u-int64
-             * @description The number of files and folders deleted, not counting the contents of those folders.
-             */
-            deleted: number;
-        };
         /** @description A deleted file or folder. */
         DeletedFile: {
             /** @description Who deleted it. */
@@ -2775,29 +2808,18 @@ export interface components {
              */
             purged_at: string;
         };
-        /** @description The deleted files to restore: either those in `ids`, or all that match the other fields. */
+        /** @description The deleted files to restore. */
         DeletionsToRestore: {
-            /** @description Only files deleted by the user with this name. */
-            by?: string | null;
-            /** @description Only files deleted on the device with this name. */
-            device?: string | null;
             /** @description IDs from the list of deleted files. */
-            ids?: string[] | null;
-            /** @description Only files deleted under this folder. */
-            path?: string | null;
-            /**
-             * Format: date-time
-             * @description Only files deleted since this time.
-             */
-            since?: string | null;
-            /**
-             * Format: date-time
-             * @description Only files deleted until this time.
-             */
-            until?: string | null;
+            ids: string[];
         };
         /** @description A device. */
         Device: {
+            /**
+             * Format: date-time
+             * @description When the device was registered.
+             */
+            created_at: string;
             /** @description True for the device that sent the request. */
             current: boolean;
             /** @description The device's ID: 16 hex digits. */
@@ -2807,11 +2829,6 @@ export interface components {
              * @description When the device was last online, accurate to a few minutes. Null if it has never been online.
              */
             last_seen_at?: string | null;
-            /**
-             * Format: date-time
-             * @description When the device was registered.
-             */
-            created_at: string;
             name: string;
             /** @description True while the device is connected and following a project's changes. */
             online: boolean;
@@ -2927,23 +2944,6 @@ export interface components {
             lease: string;
             /** @description The schedule, including the result of the previous run. */
             schedule: components["schemas"]["ScheduleEntry"];
-        };
-        /** @description A lock that was released. */
-        ReleasedLock: {
-            /** @description The path of the file or folder that was locked. */
-            path: string;
-            /**
-             * Format: date-time
-             * @description When the lock would have expired.
-             */
-            expires: string;
-            /** @description The user who held the lock. */
-            user: string;
-        };
-        /** @description The locks that were released. */
-        ReleasedLocks: {
-            /** @description The released locks, limited to about the first 2,000, or fewer if their paths are long. */
-            locks: components["schemas"]["ReleasedLock"][];
         };
         /** @description The result of a path lookup. */
         EntriesFound: {
@@ -3362,16 +3362,16 @@ export interface components {
             by: string;
             /**
              * Format: date-time
+             * @description When the invitation was created.
+             */
+            created_at: string;
+            /**
+             * Format: date-time
              * @description When the invitation expires.
              */
             expires: string;
             /** @description The invitation ID: 16 hexadecimal digits. */
             id: string;
-            /**
-             * Format: date-time
-             * @description When the invitation was created.
-             */
-            created_at: string;
             /** @enum {string} */
             role: "owner" | "editor" | "viewer";
             /**
@@ -3382,8 +3382,6 @@ export interface components {
         };
         /** @description The progress of a background job. */
         JobState: {
-            /** @description The body that the request would have returned: either the result or a problem. */
-            response?: unknown;
             /** @description True if the job was canceled, or its user has lost access. The job then stops soon. */
             cancelled: boolean;
             /**
@@ -3393,6 +3391,8 @@ export interface components {
             done: number;
             /** @description The job's ID, for use in `/api/jobs/{id}`. */
             id: string;
+            /** @description The body that the request would have returned: either the result or a problem. */
+            response?: unknown;
             /**
              * Format: u-int16
              * @description The HTTP status that the request would have returned. Null until the job has finished.
@@ -3435,17 +3435,17 @@ export interface components {
         };
         /** @description An identity at the OpenID provider that the user can log in with. */
         LinkedLogin: {
+            /**
+             * Format: date-time
+             * @description When the identity was linked.
+             */
+            created_at: string;
             /** @description The identity's ID: 16 hex digits. */
             id: string;
             /** @description The URL of the provider. */
             issuer: string;
             /** @description The display name of the user at the provider. */
             label: string;
-            /**
-             * Format: date-time
-             * @description When the identity was linked.
-             */
-            created_at: string;
         };
         /** @description The result of a successful login. The response sets a cookie with the session's secret. */
         LoggedIn: {
@@ -3615,6 +3615,14 @@ export interface components {
             /** @description The device name: 1 to 64 bytes, without slashes. */
             name: string;
         };
+        /** @description A command for a device. */
+        NewDeviceCommand: {
+            action: components["schemas"]["DeviceAction"];
+            /** @description The ID of a fetch or conflict in `project`, as reported by the device. */
+            file?: string | null;
+            /** @description The ID or name of the project. Defaults to all projects. */
+            project?: string | null;
+        };
         /** @description A request to download a file. */
         NewDownload: {
             /** @description The name or ID of the receiving device. Defaults to the device making the request. */
@@ -3662,14 +3670,6 @@ export interface components {
             role: "owner" | "editor" | "viewer";
             /** @description The user name. */
             user: string;
-        };
-        /** @description A command for a device. */
-        NewDeviceCommand: {
-            action: components["schemas"]["DeviceAction"];
-            /** @description The ID of a fetch or conflict in `project`, as reported by the device. */
-            file?: string | null;
-            /** @description The ID or name of the project. Defaults to all projects. */
-            project?: string | null;
         };
         /** @description A request to give a project a new owner. */
         NewOwner: {
@@ -3923,10 +3923,10 @@ export interface components {
             current_code?: string | null;
             /** @description The current password. Required when using a session. */
             current_password?: string | null;
-            /** @description Whether to also remove all devices, app passwords, passkeys and linked OpenID identities. */
-            revoke_devices?: boolean;
             /** @description The new password: 8 to 1,024 bytes. */
             password: string;
+            /** @description Whether to also remove all devices, app passwords, passkeys and linked OpenID identities. */
+            revoke_devices?: boolean;
         };
         /** @description Arbitrary values by name. In an update, null removes a setting, and omitted settings are left unchanged. */
         PageSettings: {
@@ -3944,6 +3944,11 @@ export interface components {
         };
         /** @description A passkey that the user can log in with. */
         PasskeyEntry: {
+            /**
+             * Format: date-time
+             * @description When the passkey was added.
+             */
+            created_at: string;
             /** @description The passkey's ID: 32 hex digits. */
             id: string;
             /**
@@ -3951,11 +3956,6 @@ export interface components {
              * @description When the passkey was last used. Null if it has never been used.
              */
             last_used?: string | null;
-            /**
-             * Format: date-time
-             * @description When the passkey was added.
-             */
-            created_at: string;
             /** @description The name that the user gave the passkey. */
             name: string;
             /** @description The only origin (scheme, host and port) at which the passkey works. */
@@ -3969,15 +3969,6 @@ export interface components {
              */
             signature: string;
         };
-        /** @description Whether a password login also requires a passkey. */
-        PasskeyRequirement: {
-            /** @description A two-factor code or passkey signature, if the user's login requires one. */
-            current_code?: string | null;
-            /** @description The current password. Required when using a session. */
-            current_password?: string | null;
-            /** @description True if the password alone is not enough. */
-            needed: boolean;
-        };
         /**
          * @description The options that a browser needs to create a passkey. The passkey must be discoverable and must verify its
          *     user.
@@ -3989,6 +3980,15 @@ export interface components {
             credentials: string[];
             /** @description The `id` of the `user`. */
             user_handle: string;
+        };
+        /** @description Whether a password login also requires a passkey. */
+        PasskeyRequirement: {
+            /** @description A two-factor code or passkey signature, if the user's login requires one. */
+            current_code?: string | null;
+            /** @description The current password. Required when using a session. */
+            current_password?: string | null;
+            /** @description True if the password alone is not enough. */
+            needed: boolean;
         };
         /** @description Paths to look up. */
         PathsToFind: {
@@ -4038,6 +4038,8 @@ export interface components {
         };
         Problem: {
             code: components["schemas"]["ErrorCode"];
+            /** @description What went wrong */
+            detail: string;
             /** @description What to do */
             hint?: string;
             /** @description One of `not-found`, `exists`, `not-a-directory`, `is-a-directory`, `not-empty`, `invalid`, `name-too-long`, `too-large`, `too-many-links`, `denied`, `read-only`, `locked`, `conflict`, `no-space`, `quota-exceeded`, `rate-limited`, `out-of-memory`, `unavailable`, `corrupt`, `internal`, `unsupported`. Later versions may add others */
@@ -4052,8 +4054,6 @@ export interface components {
             /** @description The name of the HTTP status */
             title: string;
             type: string;
-            /** @description What went wrong */
-            detail: string;
         };
         /** @description A project. */
         Project: {
@@ -4213,6 +4213,23 @@ export interface components {
             /** @description The user that the device belongs to. */
             user: string;
         };
+        /** @description A lock that was released. */
+        ReleasedLock: {
+            /**
+             * Format: date-time
+             * @description When the lock would have expired.
+             */
+            expires: string;
+            /** @description The path of the file or folder that was locked. */
+            path: string;
+            /** @description The user who held the lock. */
+            user: string;
+        };
+        /** @description The locks that were released. */
+        ReleasedLocks: {
+            /** @description The released locks, limited to about the first 2,000, or fewer if their paths are long. */
+            locks: components["schemas"]["ReleasedLock"][];
+        };
         /** @description A file that was changed both on a device and elsewhere. */
         ReportedConflict: {
             /** @description The path of the conflict copy, which holds the device's content. */
@@ -4276,30 +4293,54 @@ export interface components {
              */
             size: number;
         };
-        /** @description A deleted file that could not be restored. */
+        /** @description A path that a restore or an undo had to skip. */
         RestoreProblem: {
             /** @description The cause of the error. See `ErrorCode`. */
             code: string;
-            /** @description The path before deletion. */
-            path: string;
-            /** @description Why the restore failed. */
+            /** @description Why the path was skipped. */
             message: string;
+            /** @description The path, or the last path of a deleted file. */
+            path: string;
         };
-        /** @description A file or folder that was restored. */
+        /**
+         * @description The result of restoring a file or folder. The counts are 0 if an earlier request with the same
+         *     `Idempotency-Key` completed the restore but was then interrupted.
+         */
         RestoredFile: {
             /** @description The file or folder after the restore. */
             file: components["schemas"]["FileEntry"];
             /**
-             * Format: u-int64
-             * @description The number of files and folders inside it that remain deleted.
+             * Format: date-time
+             * @description When the restore finished.
              */
-            left: number;
+            finished_at: string;
             /**
              * Format: u-int64
-             * @description The number of files and folders that were restored inside it. This is 0 if an earlier request with the
-             *     same `Idempotency-Key` completed the restore but was then interrupted.
+             * @description The number of paths inside it that could not be restored.
              */
-            members: number;
+            problem_count: number;
+            /** @description The first few paths that could not be restored. */
+            problems: components["schemas"]["RestoreProblem"][];
+            /**
+             * Format: u-int64
+             * @description The number of files and folders that came back, including `file` itself.
+             */
+            restored: number;
+            /**
+             * Format: u-int64
+             * @description The number of existing files that got their earlier content, including `file` itself.
+             */
+            reverted: number;
+            /**
+             * Format: u-int64
+             * @description The number of files and folders inside it that stay deleted, because they were deleted at other times.
+             */
+            skipped: number;
+            /**
+             * Format: date-time
+             * @description When the restore started. To take it back, undo the caller's changes from `started_at` to `finished_at`.
+             */
+            started_at: string;
         };
         /** @description The result of restoring several files. */
         RestoredFiles: {
@@ -4560,11 +4601,6 @@ export interface components {
             filename?: string;
             /** @default null */
             hash_signature?: string | null;
-            /**
-             * @description True if the transfer only stopped because it timed out. It resumes when the sender repeats the offer.
-             * @default false
-             */
-            timed_out?: boolean;
             /** @default null */
             mime_type?: string | null;
             /**
@@ -4614,6 +4650,11 @@ export interface components {
             started_at?: string | null;
             /** @enum {string} */
             status?: "pending" | "active" | "paused" | "completed" | "failed" | "cancelled" | "rejected";
+            /**
+             * @description True if the transfer only stopped because it timed out. It resumes when the sender repeats the offer.
+             * @default false
+             */
+            timed_out?: boolean;
             /**
              * Format: u-int64
              * @default 0
@@ -4799,6 +4840,11 @@ export interface components {
         };
         /** @description A browser session in which the user is logged in. */
         SessionEntry: {
+            /**
+             * Format: date-time
+             * @description When the user logged in.
+             */
+            created_at: string;
             /** @description True for the session that sent this request. */
             current: boolean;
             /**
@@ -4809,16 +4855,16 @@ export interface components {
             /** @description The session's ID: 16 hex digits. */
             id: string;
             last_used?: components["schemas"]["TokenUse"] | null;
-            /**
-             * Format: date-time
-             * @description When the user logged in.
-             */
-            created_at: string;
         };
         /** @description A share link. */
         Share: {
             /** @description The member who created the link. The link only works while this user has write access to the project. */
             by: string;
+            /**
+             * Format: date-time
+             * @description When the link was created.
+             */
+            created_at: string;
             /**
              * Format: u-int64
              * @description The number of downloads remaining, or null if unlimited.
@@ -4851,11 +4897,6 @@ export interface components {
              *     older release.
              */
             link?: string | null;
-            /**
-             * Format: date-time
-             * @description When the link was created.
-             */
-            created_at: string;
             /**
              * Format: u-int64
              * @description How many times the link has been opened.
@@ -4951,6 +4992,11 @@ export interface components {
         TokenEntry: {
             /**
              * Format: date-time
+             * @description When the token was created.
+             */
+            created_at: string;
+            /**
+             * Format: date-time
              * @description When the token expires. If null, the token is valid until it is revoked.
              */
             expires?: string | null;
@@ -4959,11 +5005,6 @@ export interface components {
             /** @enum {string} */
             kind: "device" | "app";
             last_used?: components["schemas"]["TokenUse"] | null;
-            /**
-             * Format: date-time
-             * @description When the token was created.
-             */
-            created_at: string;
             /** @description The name that the user chose. */
             name: string;
             /** @description The ID of the project that the token is restricted to, or null for all of the user's projects. */
@@ -5110,6 +5151,60 @@ export interface components {
              */
             url: string;
         };
+        /**
+         * @description What an undo does to a file or folder.
+         * @enum {string}
+         */
+        UndoAction: "restore" | "revert" | "move" | "remove";
+        /**
+         * @description What an undo has done, or what it would do. A folder that is restored, moved or removed in one step counts
+         *     once, whatever it contains.
+         */
+        UndoResult: {
+            /** @description Up to 1,000 of these changes. */
+            changes: components["schemas"]["UndoneChange"][];
+            /**
+             * Format: u-int64
+             * @description The number of files and folders that only get their earlier path.
+             */
+            moved: number;
+            /**
+             * Format: u-int64
+             * @description The number of files and folders that are skipped, usually because they have been changed again since.
+             */
+            problem_count: number;
+            /** @description Up to 1,000 of the skipped files and folders. */
+            problems: components["schemas"]["RestoreProblem"][];
+            /**
+             * Format: u-int64
+             * @description The number of new files and folders that are deleted.
+             */
+            removed: number;
+            /**
+             * Format: u-int64
+             * @description The number of deleted files and folders that come back.
+             */
+            restored: number;
+            /**
+             * Format: u-int64
+             * @description The number of files that get their earlier content.
+             */
+            reverted: number;
+            /**
+             * Format: date-time
+             * @description The start of the period. It is later than requested if the history does not go back that far.
+             */
+            since: string;
+        };
+        /** @description One file or folder that an undo changes. */
+        UndoneChange: {
+            /** @description What happens. */
+            action: components["schemas"]["UndoAction"];
+            /** @description The path before the undo, if the file or folder is moved. */
+            from?: string | null;
+            /** @description The path after the undo, or the path that is removed. */
+            path: string;
+        };
         /** @description The progress of an upload. */
         UploadProgress: {
             /** @description True once the content has been published. */
@@ -5200,15 +5295,6 @@ export interface components {
             disabled?: boolean | null;
             /** @description The email address. Null removes it. */
             email?: string | null;
-            /** @description If true, removes the user's passkeys, so that password logins no longer require one. */
-            remove_passkeys?: boolean;
-            /**
-             * @description If true, revokes all of the user's devices, app passwords and passkeys, and unlinks their identity
-             *     provider accounts.
-             */
-            revoke_tokens?: boolean;
-            /** @description If true, removes the user's authenticator app, so that they can log in after losing it. */
-            remove_totp?: boolean;
             /**
              * Format: u-int64
              * @description If set, the update is rejected unless the user is at this version.
@@ -5222,6 +5308,15 @@ export interface components {
              *     limit.
              */
             quota?: number | null;
+            /** @description If true, removes the user's passkeys, so that password logins no longer require one. */
+            remove_passkeys?: boolean;
+            /** @description If true, removes the user's authenticator app, so that they can log in after losing it. */
+            remove_totp?: boolean;
+            /**
+             * @description If true, revokes all of the user's devices, app passwords and passkeys, and unlinks their identity
+             *     provider accounts.
+             */
+            revoke_tokens?: boolean;
             /** @enum {string|null} */
             server_role?: "admin" | "user" | null;
         };
@@ -5598,6 +5693,35 @@ export interface operations {
             };
         };
     };
+    post_api_auth_passkey_options: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["PasskeyOptions"];
+                };
+            };
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     put_api_auth_passkey_requirement: {
         parameters: {
             query?: never;
@@ -5617,35 +5741,6 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content?: never;
-            };
-            /** @description A problem. `kind` is for applications, and `detail` is for people */
-            default: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["Problem"];
-                };
-            };
-        };
-    };
-    post_api_auth_passkey_options: {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            /** @description OK */
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["PasskeyOptions"];
-                };
             };
             /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
@@ -6217,6 +6312,39 @@ export interface operations {
             };
         };
     };
+    post_api_devices_id_commands: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewDeviceCommand"];
+            };
+        };
+        responses: {
+            /** @description No Content */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     get_api_devices_id_folders: {
         parameters: {
             query?: {
@@ -6315,39 +6443,6 @@ export interface operations {
                 content: {
                     "application/json": components["schemas"]["Speeds"];
                 };
-            };
-            /** @description A problem. `kind` is for applications, and `detail` is for people */
-            default: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["Problem"];
-                };
-            };
-        };
-    };
-    post_api_devices_id_commands: {
-        parameters: {
-            query?: never;
-            header?: never;
-            path: {
-                id: string;
-            };
-            cookie?: never;
-        };
-        requestBody: {
-            content: {
-                "application/json": components["schemas"]["NewDeviceCommand"];
-            };
-        };
-        responses: {
-            /** @description No Content */
-            204: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content?: never;
             };
             /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {
@@ -8534,9 +8629,9 @@ export interface operations {
             };
             cookie?: never;
         };
-        requestBody?: {
+        requestBody: {
             content: {
-                "application/json": components["schemas"]["DeletionsToRestore"] | null;
+                "application/json": components["schemas"]["DeletionsToRestore"];
             };
         };
         responses: {
@@ -8556,37 +8651,6 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["JobState"];
-                };
-            };
-            /** @description A problem. `kind` is for applications, and `detail` is for people */
-            default: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["Problem"];
-                };
-            };
-        };
-    };
-    delete_api_projects_project_trash_restore: {
-        parameters: {
-            query?: never;
-            header?: never;
-            path: {
-                project: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            /** @description OK */
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["DeletedAgain"];
                 };
             };
             /** @description A problem. `kind` is for applications, and `detail` is for people */
@@ -8666,6 +8730,84 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["JobState"];
+                };
+            };
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_projects_project_undo: {
+        parameters: {
+            query?: never;
+            header?: {
+                /** @description With `respond-async`, a request that takes longer than a second continues as a background job. */
+                Prefer?: string;
+            };
+            path: {
+                project: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ChangesToUndo"];
+            };
+        };
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["UndoResult"];
+                };
+            };
+            /** @description The request continues as a background job */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["JobState"];
+                };
+            };
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_api_projects_project_undo: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                project: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["UndoResult"];
                 };
             };
             /** @description A problem. `kind` is for applications, and `detail` is for people */
