@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, afterEach, before, test } from "node:test";
-import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
+import { assertAccessible, assertNoFaults, closeWithEscape, logIn, startBrowser } from "./browser.mjs";
 import { startServer } from "./server.mjs";
 
 let server, browser, anna, ben;
@@ -88,5 +88,45 @@ test("deleted files show icons for their types, and the page states the retentio
   await group.locator("li", { hasText: "Plan.PDF" }).locator(".kind-pdf").waitFor();
   await group.locator("li", { hasText: "Costs.xlsx" }).locator(".kind-sheet").waitFor();
   await page.getByText(/^Kept .*30 days, then permanently deleted$/).waitFor();
+  assertNoFaults(page);
+});
+
+test("the changes of one device can be previewed and undone by keyboard, and the undo taken back", async () => {
+  const gus = await server.addUser("gus");
+  const made = await server.send("POST", "/api/tokens", {
+    by: gus,
+    body: { name: "laptop", scopes: "write" },
+  });
+  const laptop = { user: "gus", password: (await made.json()).token };
+  const put = (path, body, by) => server.send("PUT", `/dav/home/${path}`, { body, by });
+  const read = async (path) => (await server.send("GET", `/dav/home/${path}`)).text();
+  for (const path of ["beach.jpg", "list.txt"]) await put(path, "good", gus);
+  for (const path of ["beach.jpg", "list.txt", "ransom.txt"]) await put(path, "encrypted", laptop);
+  await server.change([{ op: "rename", path: "beach.jpg", to: "beach.jpg.locked" }], laptop);
+  await put("list.txt", "rewritten", anna);
+
+  const page = await openDeleted(anna, { size: "phone", scheme: "dark" });
+  const button = (name) => page.getByRole("button", { name, exact: true });
+  await button("Undo changes").press("Enter");
+  await page.getByLabel("Person").selectOption("gus");
+  await page.getByLabel("Device").selectOption("laptop");
+  await button("Preview").press("Enter");
+  await page.getByText("This undoes 2 changes (1 overwritten, 1 new)").waitFor();
+  await page.getByText("beach.jpg.locked → beach.jpg").waitFor();
+  await assertAccessible(page);
+  assert.equal(await read("ransom.txt"), "encrypted");
+
+  await button("Undo 2 changes").press("Enter");
+  await page.locator(":focus", { hasText: "Undid 2 changes" }).waitFor();
+  const skipped = await page.getByRole("list", { name: "1 item skipped" }).innerText();
+  assert.match(skipped, /^list\.txt\s+It has newer changes/);
+  assert.deepEqual([await read("beach.jpg"), await read("list.txt")], ["good", "rewritten"]);
+  await assert.rejects(read("ransom.txt"), /: 404 /);
+
+  await button("Take this back").press("Enter");
+  await page.getByText("Took back 2 changes").waitFor();
+  assert.equal(await read("beach.jpg.locked"), "encrypted");
+  await closeWithEscape(page);
+  await page.locator(":focus", { hasText: "Undo changes" }).waitFor();
   assertNoFaults(page);
 });

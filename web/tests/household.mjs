@@ -180,6 +180,11 @@ export const pages = {
   starred: { at: "/starred", shows: (page) => link(page, "Budget.xlsx") },
   links: { at: "/links", shows: (page) => button(page, "Change: Site photos") },
   deleted: { at: "/deleted", shows: (page) => text(page, "3 files deleted by ben") },
+  undo: {
+    at: "/deleted",
+    act: (page) => button(page, "Undo changes").click(),
+    shows: (page) => page.getByLabel("Person"),
+  },
   devices: { at: "/devices", shows: (page) => page.getByRole("link", { name: "Anna's laptop" }) },
   device: {
     at: "/devices",

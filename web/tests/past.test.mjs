@@ -62,7 +62,7 @@ test("a folder's past state can be viewed and restored, and the restore undone",
   await page.goBack();
   await row(page, "Letter.txt").waitFor();
   await page.getByRole("button", { name: "Restore all of this" }).click();
-  await page.getByText("2 files restored, 1 reverted").waitFor();
+  await page.getByText("3 items restored, 1 reverted").waitFor();
   await row(page, "New.txt").waitFor();
   await row(page, "Quotes").waitFor();
   assert.equal(await read("Renovation/Plan.txt"), "Plan.txt by anna");
@@ -72,6 +72,33 @@ test("a folder's past state can be viewed and restored, and the restore undone",
   await row(page, "Letter.txt").waitFor({ state: "detached" });
   await row(page, "Quotes").waitFor({ state: "detached" });
   assert.equal(await read("Renovation/Plan.txt"), "ben's plan");
+  assertNoFaults(page);
+});
+
+test("restoring a whole project brings back renamed files, and lists what it had to skip", async () => {
+  const dav = (method, path, options) => server.send(method, `/dav/Office/${path}`, { by: ben, ...options });
+  await server.send("POST", "/api/projects", { by: ben, body: { name: "Office" } });
+  for (const name of ["a.txt", "b.txt", "c.txt"]) await dav("PUT", name, { body: "good" });
+  await setTimeout(2);
+  const at = new Date().toISOString();
+  for (const name of ["a.txt", "b.txt"]) {
+    await dav("PUT", name, { body: "encrypted" });
+    await dav("MOVE", name, { headers: { Destination: `/dav/Office/${name}.locked` } });
+  }
+  await dav("DELETE", "c.txt");
+  await dav("MKCOL", "c.txt");
+  const page = await browser.open(`${server.url}/p/Office?at=${at}`);
+  await logIn(page, ben);
+  await page.getByRole("button", { name: "Restore all of this" }).click();
+  const dialog = page.getByRole("dialog", { name: "Not everything was restored" });
+  await dialog.getByText("2 items restored, 0 reverted").waitFor();
+  const skipped = await dialog.getByRole("list", { name: "1 item skipped" }).innerText();
+  assert.match(skipped, /^c\.txt\s+Another file or folder has this path now$/);
+  for (const name of ["a.txt", "b.txt"]) assert.equal(await (await dav("GET", name)).text(), "good");
+
+  await dialog.getByRole("button", { name: "Take this back" }).click();
+  await page.getByText("Undone", { exact: true }).waitFor();
+  await assert.rejects(dav("GET", "a.txt"), /: 404 /);
   assertNoFaults(page);
 });
 
@@ -86,7 +113,7 @@ test("a single past file can be restored by keyboard", async () => {
   await page.getByRole("button", { name: "History" }).click();
   await row(page, "Letter.txt").click({ button: "right" });
   await page.getByRole("menuitem", { name: "Restore" }).click();
-  await page.getByText("1 file restored, 0 reverted").waitFor();
+  await page.getByText("1 item restored, 0 reverted").waitFor();
   await row(page, "Letter.txt").getByText("Same as now").first().waitFor();
   await page.keyboard.press("Escape");
   await row(page, "Letter.txt").waitFor();

@@ -39,4 +39,5 @@ export type EntryPage = Schemas["FolderPage"];
 /** The times at which something in a folder changed. */
 export type FolderMoments = Schemas["FolderMoments"];
 export type Moment = Schemas["FolderMoment"];
+export type UndoResult = Schemas["UndoResult"];
 export type DeletedFile = Schemas["DeletedFile"];

@@ -34,8 +34,13 @@ export function showProgress(text: string, cancel: () => void) {
   show({ text, cancel });
 }
 
+/** Returns the progress that is being shown, for a dialog that covers the toast. */
+export function currentProgress(): Toast | undefined {
+  return toast()?.cancel && toast();
+}
+
 export function hideProgress() {
-  if (toast()?.cancel) setToast(undefined);
+  if (currentProgress()) setToast(undefined);
 }
 
 /** Shows or clears a hint. The last change can still be undone. */

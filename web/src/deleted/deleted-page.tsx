@@ -8,6 +8,7 @@ import { projects } from "../layout/projects";
 import { latestValue } from "../components/latest-value";
 import { Select } from "../components/select";
 import { Skeleton, EmptyState, ErrorState } from "../components/states";
+import { attempt } from "../components/toasts";
 import { me } from "../session/session";
 import { featureTexts } from "../i18n";
 import { loadDeletions } from "./deletions";
@@ -43,11 +44,13 @@ export default function DeletedPage() {
     const all = new Set(projects().map((project) => project.history_days));
     return all.size === 1 ? [...all][0] : undefined;
   };
+  const editable = () => projects().filter(({ role }) => role !== "viewer");
+  const openUndo = async () => (await import("./undo-dialog")).openUndoDialog(editable(), by());
 
   return (
     <>
       <header class="page-header">
-        <div class="bar wrap">
+        <div class="bar wrap deleted-bar">
           <h1 class="grow truncate">{texts().title}</h1>
           <Select
             label={texts().who}
@@ -61,6 +64,11 @@ export default function DeletedPage() {
             options={[["", texts().anyTime], ...["1", "7", "30"].map((n) => [n, texts().days(n)] as const)]}
             onChange={(days) => updateQuery({ days: days || undefined }, { replace: true })}
           />
+          <Show when={editable().length > 0}>
+            <button class="btn" onClick={() => attempt(openUndo)}>
+              {featureTexts().deleted.undo.title}
+            </button>
+          </Show>
         </div>
         <p class="small muted">
           {retentionDays() ? texts().retention(retentionDays()!) : texts().defaultRetention}

@@ -4,6 +4,7 @@ import { api } from "../api/client";
 import { refresh } from "../api/events";
 import type { DeletedFile, Project } from "../api/types";
 import { showToast } from "../components/toasts";
+import { reportSkipped, revertLastUndo, type Skipped } from "../history/result";
 import { featureTexts } from "../i18n";
 
 const texts = () => featureTexts().deleted.deletions;
@@ -105,9 +106,13 @@ export async function restore(deletions: Deletion[]) {
   refresh();
   const problemText = problems.length ? texts().problems(problems.length, problems[0]!.message) : "";
   showToast(texts().restored(count, deletions[0]!.name) + problemText, async () => {
-    for (const project of restored)
-      await api.delete("/api/projects/{project}/trash/restore", { params: { project } });
-    refresh();
+    const skipped: Skipped = { problems: [], problem_count: 0 };
+    for (const project of restored) {
+      const result = await revertLastUndo(project);
+      skipped.problems.push(...result.problems);
+      skipped.problem_count += result.problem_count;
+    }
+    reportSkipped(featureTexts().history.result.partlyUndone, skipped);
   });
 }
 

@@ -60,8 +60,10 @@ export async function remove(currentProject: string, entries: Entry[]) {
     );
     const ids = results.map((result) => result.deleted_id!);
     return async () => {
-      await api.post("/api/projects/{project}/trash/restore", { params: { project }, body: { ids } });
+      const request = { params: { project }, body: { ids } };
+      const { problems } = await api.post("/api/projects/{project}/trash/restore", request);
       refresh();
+      if (problems[0]) throw new Error(problems[0].message);
     };
   });
   showToast(texts().deleted(entries.length, entries[0]!.name), undo);

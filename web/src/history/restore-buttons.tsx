@@ -13,30 +13,35 @@ import { attempt } from "../components/toasts";
 import { featureTexts } from "../i18n";
 import { isChanged } from "./compare";
 import type { Snapshot } from "./snapshot";
-import { copySnapshot, planRestore, restore } from "./restore";
+import { loadMoments, momentIndex } from "./moments";
+import { copySnapshot, restore } from "./restore";
 
-/** Restoring more files than this requires confirmation. */
-const MAX_FILES_WITHOUT_CONFIRMATION = 100;
+/** A restore that can affect more changes than this requires confirmation. */
+const MAX_CHANGES_WITHOUT_CONFIRMATION = 100;
 
 const texts = () => featureTexts().history.restoreButtons;
 
 /** Restores the given entries, or the whole folder. Asks for confirmation if many files are affected. */
 export async function confirmAndRestore(folder: Snapshot, entries?: Entry[]) {
   const { project, path, at } = folder.params();
-  const entriesToRestore = entries ?? (await folder.getRange(0, folder.total()!));
-  const compared = entriesToRestore.map((entry) => folder.compared(entry)!);
-  const plan = await planRestore(project, at, compared);
-  const differing = compared.filter((item) => item.then.type === "folder" || !item.now || isChanged(item));
-  // A project's root folder has no versions of its own.
-  const paths = !entries && path ? [path] : differing.map(({ then }) => then.path);
+  const differs = (entry: Entry) => {
+    const compared = folder.compared(entry)!;
+    return entry.type === "folder" || compared.now?.type !== entry.type || isChanged(compared);
+  };
+  const paths = entries ? entries.filter(differs).map((entry) => entry.path) : [path];
   const run = async () => {
-    await restore(project, at, paths, plan);
+    await restore(project, path, paths, at);
     if (!entries) navigate(folderUrl(findProject(project)!.name, path));
   };
-  const { restoredCount: back, changed } = plan;
-  if (back + changed.length <= MAX_FILES_WITHOUT_CONFIRMATION) return run();
-  const text = texts().summary(back, changed.length);
-  confirm({ title: texts().title, text, confirmLabel: texts().restore, run });
+  const hasFolders = !entries || entries.some(({ type }) => type === "folder");
+  const count = hasFolders ? await countChangesSince(project, path, at) : paths.length;
+  if (Math.max(count, paths.length) <= MAX_CHANGES_WITHOUT_CONFIRMATION) return run();
+  confirm({ title: texts().title, text: texts().summary, confirmLabel: texts().restore, run });
+}
+
+async function countChangesSince(project: string, path: string, at: string): Promise<number> {
+  const { moments } = await loadMoments(project, path);
+  return moments.slice(0, momentIndex(moments, at)).reduce((sum, { changes }) => sum + changes, 0);
 }
 
 async function copyAll(folder: Snapshot) {

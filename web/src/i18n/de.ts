@@ -6,6 +6,8 @@ import type { CoreTexts, FeatureTexts } from ".";
 export const name = "Deutsch";
 
 const fileCount = (n: number) => (n === 1 ? "1 Datei" : `${formatNumber(n)} Dateien`);
+const changeCount = (n: number) => (n === 1 ? "1 Änderung" : `${formatNumber(n)} Änderungen`);
+const itemCount = (n: number) => (n === 1 ? "1 Element" : `${formatNumber(n)} Elemente`);
 
 export const core: CoreTexts = {
   components: {
@@ -466,6 +468,42 @@ export const features: FeatureTexts = {
       purged: (n, name) =>
         n === 1 ? `„${name}“ ist endgültig gelöscht` : `${formatNumber(n)} Elemente sind endgültig gelöscht`,
     },
+    undo: {
+      title: "Änderungen zurücknehmen",
+      intro:
+        "Nimmt zurück, was eine Person oder ein Gerät überschrieben, umbenannt, gelöscht oder hinzugefügt hat. Die Arbeit aller anderen bleibt. Melde ein infiziertes Gerät zuerst ab.",
+      project: "Projekt",
+      person: "Person",
+      device: "Gerät",
+      allDevices: "Alle Geräte",
+      since: "Ab",
+      moment: (at, n, device) => `${at} · ${changeCount(n)}${device ? ` auf ${device}` : ""}`,
+      hours: (n) => (n === "1" ? "Vor einer Stunde" : `Vor ${n} Stunden`),
+      customTime: "Anderer Zeitpunkt …",
+      time: "Datum und Uhrzeit",
+      noHistory: "In diesem Projekt hat zuletzt niemand etwas geändert.",
+      preview: "Vorschau",
+      from: (at) => `ab ${at}`,
+      back: "Zurück",
+      run: (n) => `${changeCount(n)} zurücknehmen`,
+      willUndo: (n) => `Das nimmt ${changeCount(n)} zurück`,
+      undid: (n) => `${changeCount(n)} zurückgenommen`,
+      tookBack: (n) => `${changeCount(n)} wieder in Kraft`,
+      nothing: "Es gibt nichts zurückzunehmen.",
+      changes: "Änderungen",
+      counts: {
+        reverted: (n) => `${formatNumber(n)} überschrieben`,
+        restored: (n) => `${formatNumber(n)} gelöscht`,
+        moved: (n) => `${formatNumber(n)} verschoben`,
+        removed: (n) => `${formatNumber(n)} neu`,
+      },
+      actions: {
+        revert: "Zurück zum früheren Inhalt",
+        restore: "Zurück aus den gelöschten Dateien",
+        move: "Zurück zum früheren Pfad",
+        remove: "Neu, kommt zu den gelöschten Dateien",
+      },
+    },
     groupCard: {
       you: (what) => `${what} von dir gelöscht`,
       by: (what, who) => `${what} von ${who} gelöscht`,
@@ -708,12 +746,26 @@ export const features: FeatureTexts = {
       restoreSelected: (n) => `${formatNumber(n)} wiederherstellen`,
       restore: "Wiederherstellen",
       title: "Wiederherstellen, wie es war?",
-      summary: (back, changed) =>
-        `${formatNumber(back)} Dateien kommen zurück, ${formatNumber(changed)} ändern sich. Neuere bleiben.`,
+      summary:
+        "Seitdem hat sich viel geändert. Dateien bekommen ihren früheren Inhalt zurück, neuere bleiben.",
+    },
+    result: {
+      partlyRestored: "Nicht alles ist zurück",
+      partlyUndone: "Nicht alles ist rückgängig",
+      skipped: (n) => `${itemCount(n)} übersprungen`,
+      more: (n) => `und ${formatNumber(n)} weitere`,
+      working: "Wird ausgeführt …",
+      takeBack: "Rückgängig machen",
+      reasons: {
+        conflict: "Hat neuere Änderungen, die erhalten bleiben",
+        exists: "Unter diesem Pfad liegt jetzt etwas anderes",
+        "not-found": "Der Ordner oder die frühere Version existiert nicht mehr",
+        locked: "Gesperrt, weil jemand daran arbeitet",
+      },
     },
     restore: {
       restored: (back, changed) =>
-        `${back === 1 ? "1 Datei ist" : `${formatNumber(back)} Dateien sind`} zurück, ${formatNumber(changed)} geändert`,
+        `${itemCount(back)} wiederhergestellt, ${formatNumber(changed)} zurückgesetzt`,
       same: "Das ist alles so, wie es war.",
       copied: (name) => `Nach „${name}“ kopiert`,
     },

@@ -7,6 +7,8 @@ import { formatDate, formatNumber } from "../format";
 export const name = "English";
 
 const fileCount = (n: number) => (n === 1 ? "1 file" : `${formatNumber(n)} files`);
+const changeCount = (n: number) => (n === 1 ? "1 change" : `${formatNumber(n)} changes`);
+const itemCount = (n: number) => (n === 1 ? "1 item" : `${formatNumber(n)} items`);
 
 /** Texts that are loaded before the first render. They count toward the tightest limit in `budget.ts`. */
 export const core = {
@@ -469,6 +471,43 @@ export const features = {
       purged: (n: number, name: string) =>
         n === 1 ? `Permanently deleted “${name}”` : `Permanently deleted ${formatNumber(n)} items`,
     },
+    undo: {
+      title: "Undo changes",
+      intro:
+        "Takes back what one person or device has overwritten, renamed, deleted or added. Everyone else’s work stays. If a device is infected, log it out first.",
+      project: "Project",
+      person: "Person",
+      device: "Device",
+      allDevices: "All devices",
+      since: "Starting with",
+      moment: (at: string, n: number, device?: string | null) =>
+        `${at} · ${changeCount(n)}${device ? ` on ${device}` : ""}`,
+      hours: (n: string): string => (n === "1" ? "One hour ago" : `${n} hours ago`),
+      customTime: "Another time…",
+      time: "Date and time",
+      noHistory: "Nobody has changed this project recently.",
+      preview: "Preview",
+      from: (at: string) => `starting ${at}`,
+      back: "Back",
+      run: (n: number) => `Undo ${changeCount(n)}`,
+      willUndo: (n: number) => `This undoes ${changeCount(n)}`,
+      undid: (n: number) => `Undid ${changeCount(n)}`,
+      tookBack: (n: number) => `Took back ${changeCount(n)}`,
+      nothing: "There is nothing to undo.",
+      changes: "Changes",
+      counts: {
+        reverted: (n: number) => `${formatNumber(n)} overwritten`,
+        restored: (n: number) => `${formatNumber(n)} deleted`,
+        moved: (n: number) => `${formatNumber(n)} moved`,
+        removed: (n: number) => `${formatNumber(n)} new`,
+      },
+      actions: {
+        revert: "Back to its earlier content",
+        restore: "Back from the deleted files",
+        move: "Back to its earlier path",
+        remove: "New, goes to the deleted files",
+      },
+    },
     groupCard: {
       you: (what: string) => `${what} deleted by you`,
       by: (what: string, who: string) => `${what} deleted by ${who}`,
@@ -710,12 +749,26 @@ export const features = {
       restoreSelected: (n: number) => `Restore ${formatNumber(n)} selected`,
       restore: "Restore",
       title: "Restore to this point?",
-      summary: (back: number, changed: number) =>
-        `${formatNumber(back)} files will be restored and ${formatNumber(changed)} reverted. Newer files are kept.`,
+      summary:
+        "A lot has changed since then. Files get their earlier content back, and newer files are kept.",
+    },
+    result: {
+      partlyRestored: "Not everything was restored",
+      partlyUndone: "Not everything was undone",
+      skipped: (n: number) => `${itemCount(n)} skipped`,
+      more: (n: number) => `and ${formatNumber(n)} more`,
+      working: "Working…",
+      takeBack: "Take this back",
+      reasons: {
+        conflict: "It has newer changes, which are kept",
+        exists: "Another file or folder has this path now",
+        "not-found": "Its folder or its earlier version no longer exists",
+        locked: "It is locked, because someone is editing it",
+      } satisfies Partial<Record<Schemas["ErrorCode"], string>>,
     },
     restore: {
       restored: (back: number, changed: number) =>
-        `${back === 1 ? "1 file" : `${formatNumber(back)} files`} restored, ${formatNumber(changed)} reverted`,
+        `${itemCount(back)} restored, ${formatNumber(changed)} reverted`,
       same: "Nothing has changed since then.",
       copied: (name: string) => `Copied to “${name}”`,
     },
