@@ -1,11 +1,10 @@
 //! Tests the S3 client against Garage, the in-memory store, and canned responses.
 
-use bytes::Bytes;
+use crate::objects::check_conformance;
 use larder_backends::s3::{S3, S3Credentials};
 use larder_core::stop::Stop;
 use larder_core::{Error, ErrorKind};
 use larder_store::log::backup::ObjectStore;
-use larder_testkit::Random;
 use larder_testkit::bucket::Bucket;
 use larder_testkit::objects::{Faults, MemoryObjects};
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -85,22 +84,8 @@ fn put_get_range_and_delete() -> larder_core::Result<()> {
 }
 
 fn check_objects(bucket: &Bucket) -> larder_core::Result<()> {
-    let body = Bytes::from(Random::seeded().bytes(3 << 20));
-    let s3 = client(&bucket.url("a drive/\u{e9}+"));
-    assert_eq!(s3.get("log/1", None)?, None);
-    assert_eq!(s3.get("log/1", Some(0..1))?, None);
-    s3.put("log/1", body.clone())?;
-    assert!(s3.get("log/1", None)? == Some(body.clone()));
-    assert!(s3.get("log/1", Some(5..2_000_000))? == Some(body.slice(5..2_000_000)));
-    assert!(s3.get("log/1", Some(3_000_000..4_000_000))? == Some(body.slice(3_000_000..)));
-    assert_eq!(s3.get("log/1", Some(4_000_000..4_000_001))?, Some(Bytes::new()));
-    assert_eq!(client(&bucket.url("other")).get("log/1", None)?, None);
-    s3.put("log/1", Bytes::new())?;
-    assert_eq!(s3.get("log/1", None)?, Some(Bytes::new()));
-    s3.delete("log/1")?;
-    s3.delete("log/1")?;
-    assert_eq!(s3.get("log/1", None)?, None);
-    Ok(())
+    client(&bucket.url("other")).put("log/1", "under another prefix".into())?;
+    check_conformance(&client(&bucket.url("a drive/\u{e9}+")))
 }
 
 #[test]
