@@ -1,6 +1,7 @@
-//! Tests backups to a bucket. `restore` covers losing the machine, `faults` covers bad settings and bucket or
-//! disk failures, and `large` covers a drive that does not fit on its disk.
+//! Tests backups. `restore` covers losing the machine, `faults` covers bad settings and bucket or disk
+//! failures, `large` covers a drive that does not fit on its disk, and `directory` covers a second disk.
 
+mod directory;
 mod faults;
 mod large;
 mod restore;

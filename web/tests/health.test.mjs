@@ -44,6 +44,7 @@ test("a scrub finds damaged files, and the warning clears once they are uploaded
   await logIn(page, server.admin);
   await page.getByRole("link", { name: "Health" }).click();
   await page.getByRole("heading", { name: "All is well" }).waitFor();
+  await page.getByText("This drive has no backup").waitFor();
   await page.getByText("Not checked yet").waitFor();
   assert.match(await page.getByRole("figure", { name: "Received" }).innerText(), /\b1\d\d KB/);
 

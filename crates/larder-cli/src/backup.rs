@@ -1,10 +1,11 @@
-//! `larder backup`: manages the backup of a drive in an S3 bucket.
+//! `larder backup`: manages the backup of a drive.
 
 use crate::context::CliContext;
 use crate::output::{Fields, count, duration, number, size};
 use crate::{progress, prompt};
 use clap::Subcommand;
 use larder_core::{Error, Result};
+use larder_daemon::backup::directory::as_directory;
 use larder_daemon::backup::drill::DrillResponse;
 use larder_daemon::backup::status::{BackupResponse, Role, USD_PER_GIB_MONTH, USD_PER_THOUSAND_PUTS};
 use larder_daemon::control::backup::{BackupChangeResponse, VerifyResponse};
@@ -107,7 +108,7 @@ fn confirm_stop(context: &CliContext) -> Result<()> {
 /// Summarizes in one line how up to date the backup is.
 pub fn summary(backup: &BackupResponse) -> String {
     let unsent = size(backup.unsent_bytes);
-    let state = match backup.role {
+    let mut state = match backup.role {
         Role::Replaced => {
             let host = backup.replaced_by.as_deref().unwrap_or_default();
             return format!(
@@ -123,17 +124,25 @@ pub fn summary(backup: &BackupResponse) -> String {
         _ if backup.unsent_bytes == 0 => "up to date".to_owned(),
         // This is an upper bound, because the data directory does not record every small object that was
         // uploaded.
-        Role::Unknown => format!("not checked against the bucket yet: up to {unsent} not uploaded"),
+        Role::Unknown => format!("not checked against the backup yet: up to {unsent} not uploaded"),
         Role::Primary if backup.lag_s <= backup.interval_s => format!("{unsent} waiting to be uploaded"),
         Role::Primary => format!("{} behind: {unsent} not uploaded", duration(backup.lag_s)),
     };
+    if backup.is_fetching {
+        state.push_str("; some files are not back on this disk yet, so keep the backup connected");
+    }
     backup.error.iter().fold(state, |state, error| format!("{state}: {error}"))
 }
 
 /// Summarizes the backup's size and cost in one line.
 pub fn size_and_cost(backup: &BackupResponse) -> String {
     let stored = size(backup.current_bytes + backup.kept_bytes);
-    format!("{stored} in the bucket, up to ${:.2} a month", backup.storage_usd + backup.requests_usd)
+    match backup.storage_usd.zip(backup.requests_usd) {
+        Some((storage, requests)) => {
+            format!("{stored} in the bucket, up to ${:.2} a month", storage + requests)
+        }
+        None => format!("{stored} in {}", backup.url),
+    }
 }
 
 fn format_status(backup: &BackupResponse) -> String {
@@ -145,20 +154,21 @@ fn format_status(backup: &BackupResponse) -> String {
     }
     fields.add("Interval", format!("changes are uploaded within {}", duration(backup.interval_s)));
     fields.add(
-        "Bucket",
+        if as_directory(&backup.url).is_some() { "Size" } else { "Bucket" },
         format!("{}, plus {} for older restore points", size(backup.current_bytes), size(backup.kept_bytes)),
     );
     fields.add("Disk", size(backup.local_bytes));
     fields.add_each("Oldest", backup.oldest.as_deref().map(to_local));
-    let BackupResponse { storage_usd, requests_usd, .. } = backup;
-    let costs = [
-        format!("${storage_usd:.2} a month for storage, plus up to ${requests_usd:.2} for requests"),
-        format!(
-            "at Amazon's list prices: ${USD_PER_GIB_MONTH} per GiB, ${USD_PER_THOUSAND_PUTS} per 1,000 \
-             requests"
-        ),
-    ];
-    fields.add_each("Cost", costs);
+    if let Some((storage_usd, requests_usd)) = backup.storage_usd.zip(backup.requests_usd) {
+        let costs = [
+            format!("${storage_usd:.2} a month for storage, plus up to ${requests_usd:.2} for requests"),
+            format!(
+                "at Amazon's list prices: ${USD_PER_GIB_MONTH} per GiB, ${USD_PER_THOUSAND_PUTS} per 1,000 \
+                 requests"
+            ),
+        ];
+        fields.add_each("Cost", costs);
+    }
     fields.add("Key", format!("{} (needed to restore, so keep a copy somewhere safe)", backup.key_file));
     fields.to_string()
 }
@@ -221,8 +231,8 @@ mod tests {
             current_bytes: 800 << 30,
             kept_bytes: 9 << 30,
             local_bytes: 200 << 30,
-            storage_usd: 18.61,
-            requests_usd: 0.26,
+            storage_usd: Some(18.61),
+            requests_usd: Some(0.26),
             ..BackupResponse::default()
         };
         expect![[r#"

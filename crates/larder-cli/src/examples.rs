@@ -8,6 +8,7 @@ const MAX_PER_PAGE: usize = 3;
 const EXAMPLES: &[(&str, &str)] = &[
     ("Serve a drive and mount it at ~/Larder", "larder up"),
     ("Serve other machines, in the background", "larder up --listen 0.0.0.0 --daemon"),
+    ("Keep an encrypted backup on a second disk", "larder up --backup /mnt/usb/larder"),
     ("Keep an encrypted backup in a bucket", "larder up --backup s3://family/larder"),
     ("Stop the server of the default drive", "larder stop"),
     ("Stop the server of another drive", "larder stop --data /srv/larder"),

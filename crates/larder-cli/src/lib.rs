@@ -138,7 +138,7 @@ enum EverydayCommand {
     Share(ShareArgs),
     Invite(InviteArgs),
     Access(AccessArgs),
-    /// Manage the backup of the drive in an S3 bucket
+    /// Manage the backup of the drive
     #[command(subcommand)]
     Backup(BackupCommand),
 }

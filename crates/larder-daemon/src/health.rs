@@ -116,6 +116,7 @@ impl Health {
             started_at: self.started_at,
             used_bytes,
             available_bytes,
+            has_backup: self.opened.backup().is_some(),
             scrub,
             warnings,
             samples,

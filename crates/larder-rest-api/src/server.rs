@@ -48,6 +48,8 @@ pub(crate) struct ServerStatus {
     used: u64,
     /// The approximate free space on the disk, in bytes.
     available: u64,
+    /// False if the drive has no backup.
+    has_backup: bool,
     #[schema(schema_with = warnings)]
     warnings: Vec<HealthWarning>,
     /// The last scrub, which verifies all stored data. Null if there has not been one.
@@ -114,6 +116,7 @@ pub(crate) fn status(call: &ApiCall) -> HandlerResult {
         started_at: time::rfc3339(report.started_at),
         used: report.used_bytes,
         available: report.available_bytes,
+        has_backup: report.has_backup,
         warnings: report.warnings,
         last_scrub: report.scrub.map(|scrub| describe_scrub(&scrub, &visible_projects)),
         activity: report.samples.into_iter().map(describe_sample).collect(),

@@ -9,7 +9,6 @@ import { Icon } from "../components/icon";
 import { attempt } from "../components/toasts";
 import { featureTexts } from "../i18n";
 import { Chart } from "./chart";
-import { warnings, type Warning } from "./warnings";
 
 type Status = Schemas["ServerStatus"];
 
@@ -125,27 +124,33 @@ function HealthSummary(props: { status: Status }) {
       </header>
       <ul>
         <For each={props.status.warnings}>
-          {(warning) => <WarningRow warning={warning} status={props.status} />}
+          {(warning) => (
+            <AdviceRow
+              text={featureTexts().admin.warnings[warning]}
+              paths={warning === "damaged_files" ? props.status.last_scrub?.damaged : []}
+            />
+          )}
         </For>
+        <Show when={!props.status.has_backup}>
+          <AdviceRow text={featureTexts().admin.noBackup} />
+        </Show>
       </ul>
     </section>
   );
 }
 
-function WarningRow(props: { warning: Warning; status: Status }) {
-  const text = () => warnings()[props.warning];
+/** Shows a problem and what to do about it. Commands in the advice are wrapped in backticks. */
+function AdviceRow(props: { text: readonly string[]; paths?: string[] }) {
   return (
     <li>
       <div class="grow">
-        <p class="strong">{text()[0]}</p>
+        <p class="strong">{props.text[0]}</p>
         <p>
-          <For each={text()[1].split("`")}>
+          <For each={props.text[1]?.split("`")}>
             {(part, index) => <>{index() % 2 ? <code>{part}</code> : part}</>}
           </For>
         </p>
-        <For each={props.warning === "damaged_files" ? props.status.last_scrub?.damaged : []}>
-          {(path) => <p class="muted">{path}</p>}
-        </For>
+        <For each={props.paths}>{(path) => <p class="muted">{path}</p>}</For>
       </div>
     </li>
   );

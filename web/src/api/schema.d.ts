@@ -4823,6 +4823,8 @@ export interface components {
              * @description The approximate free space on the disk, in bytes.
              */
             available: number;
+            /** @description False if the drive has no backup. */
+            has_backup: boolean;
             last_scrub?: components["schemas"]["LastScrub"] | null;
             /**
              * Format: date-time

@@ -397,6 +397,10 @@ export const features: FeatureTexts = {
       restored: (project) => `${project} wiederhergestellt`,
     },
     page: { title: "Server", people: "Personen und Projekte", health: "Zustand" },
+    noBackup: [
+      "Dieses Laufwerk hat keine Sicherung",
+      "Fällt die Festplatte aus, sind die Dateien verloren. Starte den Server mit `--backup` und einem Ordner auf einer anderen Festplatte oder einem S3-Bucket.",
+    ],
     warnings: {
       replaced: [
         "Ein anderer Server führt dieses Laufwerk weiter",

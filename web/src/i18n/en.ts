@@ -400,6 +400,10 @@ export const features = {
       restored: (project: string) => `Restored ${project}`,
     },
     page: { title: "Server", people: "People and projects", health: "Health" },
+    noBackup: [
+      "This drive has no backup",
+      "If its disk fails, the files are lost. Start the server with `--backup` and a directory on another disk, or an S3 bucket.",
+    ],
     warnings: {
       replaced: [
         "Another server has taken over this drive",

@@ -10,7 +10,8 @@ use clap::Args;
 use larder_core::{ErrorKind, Result};
 use larder_daemon::backup::status::{BackupResponse, is_disk_full};
 use larder_daemon::config::StoreSettings;
-use larder_daemon::config::data_directory::contains_drive;
+use larder_daemon::config::backup_record::BackupRecord;
+use larder_daemon::config::data_directory::{ORIGIN_FILE, contains_drive};
 use larder_daemon::config::paths::SERVICE_DATA;
 use larder_daemon::control::client;
 use larder_daemon::control::server::{connect, socket_path};
@@ -71,6 +72,7 @@ fn check(context: &CliContext) -> Result<Vec<Finding>> {
         findings.extend(check_missing_segments(status.missing_segments));
         findings.extend(status.backup.as_ref().map(backup));
     }
+    findings.extend(suggest_backup(data));
     let mut mounts = mount_table::topmost()?;
     mounts.retain(|mount| !is_single_drive || (mount.is_trusted() && mount.source == *data));
     let is_root = rustix::process::geteuid().is_root();
@@ -139,7 +141,8 @@ fn check_free_space(data: &Path) -> Finding {
     match rustix::fs::statvfs(nearest) {
         Ok(disk) => {
             let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
-            if has_backup(data) && !is_disk_full(data) {
+            let offloads = BackupRecord::read(data).ok().flatten().is_some_and(|record| record.offloads());
+            if offloads && !is_disk_full(data) {
                 let message =
                     format!("{} free; data is offloaded to the backup when space runs low", size(free_bytes));
                 return Finding { check, ok: true, message };
@@ -204,6 +207,14 @@ fn backup(backup: &BackupResponse) -> Finding {
         ok: backup.is_healthy(),
         message: format!("{}; {}", summary(backup), size_and_cost(backup)),
     }
+}
+
+/// Mentions that a drive has no backup, unless it only mirrors a server. This is not a failure, because the
+/// operator may protect the drive in another way, such as snapshots.
+fn suggest_backup(data: &Path) -> Option<Finding> {
+    let is_unprotected = contains_drive(data) && !has_backup(data) && !data.join(ORIGIN_FILE).exists();
+    let message = "none; to survive a disk failure, start one with `larder up --backup DIRECTORY`";
+    is_unprotected.then(|| Finding { check: "backup", ok: true, message: message.into() })
 }
 
 /// Reports that a drive is running with missing segments, which `missing` describes.

@@ -25,7 +25,8 @@ use std::process::ExitCode;
 /// the listening socket.
 pub fn serve(context: &CliContext, options: &ServerOptions, mount: Option<MountPlan>) -> Result<ExitCode> {
     let http = context.config.server(options)?;
-    let backup = context.config.backup(&options.backup)?;
+    let mut backup = context.config.backup(&options.backup)?;
+    backup.mount_point = mount.as_ref().map(|mount| mount.dir.clone());
     let store = context.store()?;
     if ProjectUrl::read(&store.data)?.is_some() {
         return Err(Error::invalid(format!(

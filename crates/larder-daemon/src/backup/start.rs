@@ -3,9 +3,12 @@
 //! New settings are first tested against the bucket, and the data directory is left untouched if they are
 //! wrong. Starting with unchanged settings must work even if the bucket is unreachable.
 
+use super::directory::{self, as_directory};
 use crate::config::StoreSettings;
 use crate::config::backup::BackupConfig;
-use crate::config::backup_record::{BackupRecord, DriveBackup, KEY_FILE, PointInTimeView};
+use crate::config::backup_record::{
+    BackupRecord, DriveBackup, KEY_FILE, PointInTimeView, missing_credentials_error,
+};
 use crate::config::key_file::read_key;
 use crate::drive::open_drive::{log_deps, prepare_directory};
 use crate::time;
@@ -30,7 +33,8 @@ pub fn prepare(store: &StoreSettings, config: &BackupConfig) -> Result<Option<Dr
         return Err(Error::invalid("the backup key for this drive is missing")
             .with_hint("provide it with --backup-key"));
     }
-    let record = record(url, existing_key.unwrap_or_else(crate::random::array), config, saved.as_ref())?;
+    let key = existing_key.unwrap_or_else(crate::random::array);
+    let record = BackupRecord { key, ..record(url, data, config, saved.as_ref(), !has_backup(data))? };
     // An earlier start may have generated the key and then failed before showing it.
     let has_new_key =
         config.key.is_none() && (!has_backup(data) || saved.as_ref().is_some_and(|last| last.has_new_key));
@@ -84,7 +88,7 @@ pub fn restore(
         None => RestoreMode::TakeOver,
     };
     let deps = log_deps(store)?;
-    let record = record(url, [0; 32], config, None)?;
+    let record = record(url, data, config, None, false)?;
     let key = config.key.map_or_else(prompt_for_key, Ok)?;
     let DriveBackup { mut record, deps: backup, .. } = BackupRecord { key, ..record }.connect()?;
     prepare_directory(data)?;
@@ -113,7 +117,7 @@ pub fn restore(
 /// adds query parameters to the configured one. Otherwise, forgetting to set `AWS_ENDPOINT_URL` would
 /// silently send the backup to the same bucket and prefix on Amazon S3.
 fn url(config: &BackupConfig, saved: Option<&BackupRecord>) -> Option<String> {
-    let configured = config.url.as_ref().map(ToString::to_string);
+    let configured = config.url.clone();
     let saved = saved.map(|saved| saved.url.clone());
     let matching_saved = saved.filter(|url| {
         configured.as_ref().is_none_or(|configured| url.starts_with(&format!("{configured}?")))
@@ -138,22 +142,28 @@ fn existing_key(
     }
 }
 
-/// Builds the backup record. Settings that are not given keep their saved values.
+/// Builds the backup record, except for its key. Settings that are not given keep their saved values. `is_new`
+/// is true if the location does not have to contain a backup yet.
 fn record(
     url: String,
-    key: [u8; 32],
+    data: &Path,
     config: &BackupConfig,
     saved: Option<&BackupRecord>,
+    is_new: bool,
 ) -> Result<BackupRecord> {
-    let credentials = config.credentials.clone().or_else(|| Some(saved?.credentials.clone()));
-    let credentials = credentials.ok_or_else(|| {
-        Error::invalid(format!("{url} needs credentials")).with_hint(
-            "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; the service reads /etc/larder/environment",
-        )
-    })?;
+    let (credentials, marker) = match (as_directory(&url), saved) {
+        (Some(_), Some(saved)) if saved.url == url => (None, saved.marker.clone()),
+        (Some(path), _) => {
+            (None, Some(directory::attach(path, data, config.mount_point.as_deref(), is_new)?))
+        }
+        (None, _) => {
+            let credentials = config.credentials.clone().or_else(|| saved?.credentials.clone());
+            (Some(credentials.ok_or_else(|| missing_credentials_error(&url))?), None)
+        }
+    };
     let tuning = config.tuning.or(saved.map(|saved| saved.numbers).unwrap_or_default());
     let view = saved.and_then(|saved| saved.view.clone());
-    Ok(BackupRecord { url, credentials, numbers: tuning, view, has_new_key: false, key })
+    Ok(BackupRecord { url, credentials, marker, numbers: tuning, view, has_new_key: false, key: [0; 32] })
 }
 
 /// Tests new credentials. Returns false if the bucket is unreachable, in which case the credentials are used
@@ -180,8 +190,8 @@ fn check_location(store: &StoreSettings, backup: &DriveBackup, is_shared: bool) 
         epoch => epoch.map_err(|error| error.context(url))? > 0,
     };
     if has_drive && is_new {
-        let hint = "choose another prefix, or restore that drive with `larder up --restore-from` and an empty \
-             --data";
+        let hint = "choose another location, or restore that drive with `larder up --restore-from` and an \
+             empty --data";
         return Err(Error::exists(format!("{url} already contains a drive")).with_hint(hint));
     }
     if !has_drive && has_backup(&store.data) {

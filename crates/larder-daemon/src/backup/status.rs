@@ -1,6 +1,7 @@
 //! The status of a backup, for `larder backup status`, `doctor` and the server's health check. It contains no
 //! secrets.
 
+use super::directory::as_directory;
 use crate::config::backup_record::{DriveBackup, KEY_FILE};
 use crate::drive::open_drive::OpenDrive;
 use crate::time::rfc3339;
@@ -30,7 +31,7 @@ const MONTH_S: f64 = 30.0 * 86_400.0;
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupResponse {
-    /// The S3 URL of the backup.
+    /// The S3 URL or absolute path of the backup.
     pub url: String,
     /// Path of the key file.
     pub key_file: String,
@@ -44,6 +45,9 @@ pub struct BackupResponse {
     pub epoch: u32,
     /// True if the drive can be restored from the backup.
     pub is_complete: bool,
+    /// True while data is being copied back to the local disk, after a restore from a directory or after
+    /// offloading was turned off.
+    pub is_fetching: bool,
     /// The backup interval, in seconds.
     pub interval_s: u64,
     /// Age of the oldest byte that is not yet backed up, in seconds.
@@ -60,11 +64,11 @@ pub struct BackupResponse {
     pub oldest: Option<String>,
     /// The error from the last backup attempt, if it failed.
     pub error: Option<String>,
-    /// Estimated monthly storage cost, at [`USD_PER_GIB_MONTH`].
-    pub storage_usd: f64,
+    /// Estimated monthly storage cost, at [`USD_PER_GIB_MONTH`]. `None` for a directory.
+    pub storage_usd: Option<f64>,
     /// Estimated monthly request cost if there are small changes around the clock, at
-    /// [`USD_PER_THOUSAND_PUTS`].
-    pub requests_usd: f64,
+    /// [`USD_PER_THOUSAND_PUTS`]. `None` for a directory.
+    pub requests_usd: Option<f64>,
 }
 
 /// A server's role with respect to its backup.
@@ -95,6 +99,8 @@ impl BackupResponse {
             BackupRole::Detached => (Role::View, None),
         };
         let stored_gib = (status.current_bytes + status.retained_bytes) as f64 / f64::from(1 << 30);
+        let puts_per_month = MONTH_S / interval_s as f64 * PUTS_PER_INTERVAL;
+        let is_billed = as_directory(&record.url).is_none();
         Some(Self {
             url: record.url.clone(),
             key_file: opened.data().join(KEY_FILE).display().to_string(),
@@ -103,6 +109,7 @@ impl BackupResponse {
             view_of: record.view.as_ref().map(|view| view.as_of.clone()),
             epoch: status.epoch,
             is_complete: status.is_complete,
+            is_fetching: backup.needs_fetch_back(),
             interval_s,
             lag_s: (status.lag_ns / SECOND_NS).max(0) as u64,
             unsent_bytes: status.unsent_bytes,
@@ -111,8 +118,8 @@ impl BackupResponse {
             local_bytes: status.local_bytes,
             oldest: status.oldest_restore_point.map(rfc3339),
             error: status.error,
-            storage_usd: stored_gib * USD_PER_GIB_MONTH,
-            requests_usd: MONTH_S / interval_s as f64 * PUTS_PER_INTERVAL * USD_PER_THOUSAND_PUTS / 1000.0,
+            storage_usd: is_billed.then_some(stored_gib * USD_PER_GIB_MONTH),
+            requests_usd: is_billed.then_some(puts_per_month * USD_PER_THOUSAND_PUTS / 1000.0),
         })
     }
 

@@ -1,15 +1,17 @@
-//! Settings for backing up a drive to an S3 bucket. This module only collects the settings that were given
+//! Settings for backing up a drive. This module only collects the settings that were given
 //! explicitly. `backup::start` merges them with the settings saved in the data directory.
 
 use super::Config;
 use super::backup_record::{BackupTuning, Credentials};
 use super::key_file::{parse_key, read_key};
 use super::options::BackupOptions;
+use super::paths::expand_tilde;
 use crate::time::duration_ns;
 use larder_backends::s3::S3Url;
 use larder_core::{Error, Result, SECOND_NS};
 use larder_policy::parse_size;
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 
 /// Allowed range of `--backup-interval`, in seconds.
 const INTERVAL_RANGE_S: RangeInclusive<i64> = 1..=86_400;
@@ -22,8 +24,8 @@ const MIN_SIZE_BYTES: u64 = 16 << 20;
 /// The backup settings that the operator gave explicitly.
 #[derive(Clone, Default)]
 pub struct BackupConfig {
-    /// The backup location, from `--backup` or `--restore-from`.
-    pub url: Option<S3Url>,
+    /// The backup location, from `--backup` or `--restore-from`: an S3 URL or an absolute path.
+    pub url: Option<String>,
     /// The backup's encryption key, if one was given.
     pub key: Option<[u8; 32]>,
     /// The S3 credentials, from the `AWS_*` environment variables.
@@ -32,6 +34,8 @@ pub struct BackupConfig {
     pub tuning: BackupTuning,
     /// True if the backup is shared by the servers of a cluster, and may therefore already contain a drive.
     pub is_shared: bool,
+    /// Where the server is about to mount its drive, which must not contain the backup.
+    pub mount_point: Option<PathBuf>,
 }
 
 impl Config {
@@ -75,6 +79,7 @@ impl Config {
             credentials: credentials(),
             tuning,
             is_shared: false,
+            mount_point: None,
         })
     }
 
@@ -108,10 +113,20 @@ impl Config {
     }
 }
 
-/// Parses a backup URL. The endpoint and region default to the standard AWS environment variables.
-fn url(text: &str) -> Result<S3Url> {
+/// Parses and normalizes a backup location. A bucket's endpoint and region default to the standard AWS
+/// environment variables.
+fn url(text: &str) -> Result<String> {
+    let path = expand_tilde(text.into());
+    if path.is_absolute() {
+        return Ok(path.components().collect::<PathBuf>().display().to_string());
+    }
+    if !text.contains("://") {
+        return Err(Error::invalid(
+            "expected an absolute path, such as /mnt/usb/larder, or s3://BUCKET/PREFIX",
+        ));
+    }
     let [endpoint, region] = ["AWS_ENDPOINT_URL", "AWS_REGION"].map(env_var);
-    text.parse::<S3Url>()?.with_defaults(endpoint.as_deref(), region.as_deref())
+    Ok(text.parse::<S3Url>()?.with_defaults(endpoint.as_deref(), region.as_deref())?.to_string())
 }
 
 fn credentials() -> Option<Credentials> {

@@ -5,13 +5,15 @@
 
 use super::key_file::read_key;
 use crate::actor::host_name;
+use crate::backup::directory::as_directory;
+use larder_backends::directory::Directory;
 use larder_backends::postgres::PrimaryLease;
 use larder_backends::s3::{S3, S3Credentials, S3Url};
 use larder_core::{Error, Result, hex};
 use larder_drive::Clock;
 use larder_server::tls::{acme, self_signed};
 use larder_store::log::Disk;
-use larder_store::log::backup::{BackupDeps, BackupSettings, has_backup};
+use larder_store::log::backup::{BackupDeps, BackupSettings, ObjectStore, has_backup};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::io::ErrorKind;
@@ -30,10 +32,12 @@ const TLS_FILES: [&str; 4] =
 /// The saved location and settings of a backup.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRecord {
-    /// The S3 URL of the backup.
+    /// The S3 URL or absolute path of the backup.
     pub url: String,
-    /// The credentials for the bucket.
-    pub credentials: Credentials,
+    /// The credentials, for a backup in a bucket.
+    pub credentials: Option<Credentials>,
+    /// The name of the file that identifies the disk, for a backup in a directory.
+    pub marker: Option<String>,
     /// The backup interval, retention and size limits.
     pub numbers: BackupTuning,
     /// Set if the data directory is only a point-in-time view of the drive.
@@ -79,12 +83,12 @@ pub struct PointInTimeView {
     pub as_of: String,
 }
 
-/// A backup configuration together with its S3 client, ready to be passed to the store.
+/// A backup configuration together with its object store, ready to be passed to the store.
 #[derive(Clone)]
 pub struct DriveBackup {
     /// The backup's location and settings.
     pub record: BackupRecord,
-    /// The S3 client, key and settings in the form that the store needs.
+    /// The object store, key and settings in the form that the store needs.
     pub deps: BackupDeps,
     /// The primary's lease, which also stores the WAL tail. Set only if this server has just become the
     /// primary of a cluster.
@@ -135,24 +139,40 @@ impl BackupRecord {
         std::fs::remove_file(data.join(RECORD_FILE)).map_err(|e| Error::io(RECORD_FILE, e))
     }
 
-    /// Creates the S3 client. Does not access the network.
+    /// Returns true if data may be offloaded. A directory is often on a single removable disk, so it is used
+    /// for offloading only if the operator has set a local size limit.
+    pub fn offloads(&self) -> bool {
+        as_directory(&self.url).is_none() || self.local_bytes().is_some()
+    }
+
+    fn local_bytes(&self) -> Option<u64> {
+        self.numbers.local_bytes.filter(|bytes| *bytes < u64::MAX)
+    }
+
+    /// Creates the client for the object store, without accessing the store.
     ///
     /// # Errors
-    /// `Invalid` if the URL cannot be parsed.
+    /// `Invalid` if the URL cannot be parsed, or if a bucket has no credentials.
     pub fn connect(self) -> Result<DriveBackup> {
-        let Credentials { id, secret, session_token } = self.credentials.clone();
-        let objects = S3::new(&self.url.parse::<S3Url>()?, S3Credentials { id, secret, session_token })?;
+        let objects: Arc<dyn ObjectStore> = match (&self.marker, self.credentials.clone()) {
+            (Some(marker), _) => Arc::new(Directory::new(Path::new(&self.url), marker)),
+            (None, Some(Credentials { id, secret, session_token })) => {
+                Arc::new(S3::new(&self.url.parse::<S3Url>()?, S3Credentials { id, secret, session_token })?)
+            }
+            (None, None) => return Err(missing_credentials_error(&self.url)),
+        };
         let defaults = BackupSettings::default();
         let settings = BackupSettings {
             interval_ns: self.numbers.lag_ns.unwrap_or(defaults.interval_ns),
             retention_ns: self.numbers.keep_ns.unwrap_or(defaults.retention_ns),
             drive_bytes: self.numbers.drive_bytes.unwrap_or(defaults.drive_bytes),
-            local_bytes: self.numbers.local_bytes.filter(|bytes| *bytes < u64::MAX),
+            offloads: self.offloads(),
+            local_bytes: self.local_bytes(),
             files: TLS_FILES.map(str::to_owned).to_vec(),
         };
         let clock = Clock::system();
         let deps = BackupDeps {
-            objects: Arc::new(objects),
+            objects,
             key: self.key,
             host: host_name(),
             now: Arc::new(move || clock.now()),
@@ -160,6 +180,13 @@ impl BackupRecord {
         };
         Ok(DriveBackup { record: self, deps, primary_lease: None })
     }
+}
+
+/// Returns the error for a bucket whose credentials are unknown.
+pub(crate) fn missing_credentials_error(url: &str) -> Error {
+    Error::invalid(format!("{url} needs credentials")).with_hint(
+        "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; the service reads /etc/larder/environment",
+    )
 }
 
 impl BackupTuning {

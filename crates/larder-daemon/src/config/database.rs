@@ -3,6 +3,7 @@
 use super::Config;
 use super::backup::BackupConfig;
 use super::options::ServerOptions;
+use crate::backup::directory::as_directory;
 use larder_backends::postgres::PostgresUrl;
 use larder_core::{Error, Result};
 use std::os::unix::ffi::OsStrExt;
@@ -22,6 +23,8 @@ impl Config {
         let rejection = if backup.url.is_none() || backup.key.is_none() {
             "requires the same --backup and --backup-key on all servers; generate a key with `openssl \
              rand -hex 32 > FILE`"
+        } else if backup.url.as_deref().and_then(as_directory).is_some() {
+            "requires a backup in an S3 bucket, not in a directory"
         } else if self.should_restore(&options.backup) || options.backup.at.is_some() {
             "cannot be used with --restore-from or --at: each server gets the drive from --backup"
         } else if options.daemon {

@@ -192,14 +192,14 @@ pub struct ServerOptions {
     pub daemon: bool,
 }
 
-/// Options for backing up a drive to an S3 bucket.
+/// Options for backing up a drive to a directory or an S3 bucket.
 #[derive(Args, Debug, Clone, Default)]
 #[command(next_help_heading = "Backup")]
 pub struct BackupOptions {
-    /// Keep an encrypted backup at s3://BUCKET/PREFIX, which also lets the drive grow beyond its disk.
-    /// Requires AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL for providers other than
-    /// Amazon
-    #[arg(long, env = "LARDER_BACKUP", value_name = "URL")]
+    /// Keep an encrypted backup in a directory on another disk, or at s3://BUCKET/PREFIX. A bucket also lets
+    /// the drive grow beyond its disk. It requires AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and
+    /// AWS_ENDPOINT_URL for providers other than Amazon
+    #[arg(long, env = "LARDER_BACKUP", value_name = "DIR|URL")]
     pub backup: Option<String>,
     /// Key file (64 hex digits) of the backup. The environment variable may contain the key itself [default:
     /// generate a key]
@@ -211,16 +211,16 @@ pub struct BackupOptions {
     /// How long the backup keeps restore points [default: 30d]
     #[arg(long, env = "LARDER_BACKUP_RETENTION", value_name = "TIME")]
     pub backup_retention: Option<String>,
-    /// Offload data to the bucket when the drive uses more disk space than this, or off to use the whole disk
-    /// [default: off]
+    /// Offload data to the backup when the drive uses more disk space than this, or off to use the whole
+    /// disk. A backup in a directory is used for offloading only if this is set [default: off]
     #[arg(long, env = "LARDER_BACKUP_LOCAL_SIZE", value_name = "SIZE")]
     pub backup_local_size: Option<String>,
     /// Capacity that a drive with a backup reports to `df` and devices [default: 100TiB]
     #[arg(long, env = "LARDER_DRIVE_SIZE", value_name = "SIZE")]
     pub drive_size: Option<String>,
-    /// Restore the drive from the backup at s3://BUCKET/PREFIX if the data directory is empty, and continue
-    /// backing up there. Stop the old server first
-    #[arg(long, env = "LARDER_RESTORE_FROM", value_name = "URL")]
+    /// Restore the drive from the backup in a directory or at s3://BUCKET/PREFIX if the data directory is
+    /// empty, and continue backing up there. Stop the old server first
+    #[arg(long, env = "LARDER_RESTORE_FROM", value_name = "DIR|URL")]
     pub restore_from: Option<String>,
     /// With --restore-from, serve a temporary view of the drive at this time, such as "2026-11-20 18:00", or
     /// 2h for two hours ago. This does not affect the backup or the running server

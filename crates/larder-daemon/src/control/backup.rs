@@ -44,7 +44,7 @@ pub struct BackupChangeResponse {
 pub fn execute(opened: &OpenDrive, request: BackupRequest, progress: &dyn Fn(TaskProgress)) -> Result<Value> {
     let (backup, drive_backup) = opened.backup().ok_or_else(|| {
         Error::not_found("this drive has no backup")
-            .with_hint("start one with `larder up --backup s3://BUCKET/PREFIX`")
+            .with_hint("start one with `larder up --backup DIRECTORY` or `--backup s3://BUCKET/PREFIX`")
     })?;
     let report_step = |step: &str| progress(TaskProgress { step: step.into(), ..TaskProgress::default() });
     let unchanged = BackupChangeResponse::default();

@@ -15,11 +15,15 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the final upload may take at shutdown.
 const FINAL_UPLOAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait before fetching data back from a backup that was unavailable.
+const FETCH_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Keeps a store's backup up to date until dropped.
 pub struct BackupSender {
     state: Arc<SenderState>,
     worker: Worker<SenderState>,
+    /// Runs [`fetch_back`] on a separate thread, because it can take hours and must not delay uploads.
+    fetcher: Option<Worker<Stop>>,
 }
 
 struct SenderState {
@@ -35,13 +39,20 @@ struct SenderState {
 impl BackupSender {
     /// Starts the thread.
     pub fn start(store: Arc<LogStore>) -> Result<Self> {
+        let mut fetcher = None;
+        if store.backup().is_some_and(LogBackup::needs_fetch_back) {
+            let store = store.clone();
+            let run = move |stop: &Stop| stop.scope(|| fetch_back(&store, stop));
+            fetcher = Some(Worker::spawn("larder-restore", &Arc::default(), run)?);
+        }
         let state =
             Arc::new(SenderState { store, stop: Stop::new(), finishing: Stop::new(), done: Stop::new() });
-        Ok(Self { worker: Worker::spawn("larder-backup", &state, SenderState::run)?, state })
+        Ok(Self { worker: Worker::spawn("larder-backup", &state, SenderState::run)?, state, fetcher })
     }
 
     /// Uploads the remaining changes for up to `FINAL_UPLOAD_TIMEOUT`, and logs a warning if any are left.
     pub fn finish(self) {
+        drop(self.fetcher);
         let state = &self.state;
         state.finishing.set();
         state.done.pause(FINAL_UPLOAD_TIMEOUT);
@@ -55,6 +66,29 @@ impl BackupSender {
                 bytes,
                 "some changes are not backed up yet; the next start or `larder backup run` will upload them"
             );
+        }
+    }
+}
+
+/// Copies the data that is only in the backup to the local disk.
+fn fetch_back(store: &LogStore, stop: &Stop) {
+    let Some(backup) = store.backup() else { return };
+    loop {
+        // Each attempt rereads the data that is already local, so skip it while the backup is known to fail.
+        if backup.status().error.is_none() {
+            let Err(error) = backup.fetch_back() else {
+                return tracing::info!("all data is back on the local disk");
+            };
+            if stop.is_set() {
+                return;
+            }
+            tracing::warn!(%error, hint = error.hint(), "cannot fetch data back from the backup");
+            if !error.is_transient() {
+                return;
+            }
+        }
+        if !stop.pause(FETCH_RETRY_DELAY) {
+            return;
         }
     }
 }

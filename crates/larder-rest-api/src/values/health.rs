@@ -18,6 +18,8 @@ pub struct HealthReport {
     pub used_bytes: u64,
     /// Approximate free space on the disk or, for a drive with a backup, within the configured drive size.
     pub available_bytes: u64,
+    /// False if no backup is configured. This is not a warning, because the operator may use snapshots.
+    pub has_backup: bool,
     /// The last scrub, if there was one.
     pub scrub: Option<ScrubSummary>,
     /// Problems that need an admin's attention, most urgent first.

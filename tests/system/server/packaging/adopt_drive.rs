@@ -45,6 +45,24 @@ fn service_adopts_a_trial_drive() {
 }
 
 #[test]
+fn adoption_does_not_end_a_backup_in_a_directory() {
+    run_script(
+        r#"
+        mkdir -p /etc/larder/usb
+        larder up --no-mount --daemon --listen 127.0.0.1:0 --backup /etc/larder/usb
+        larder status --json | sed -n 's/.*"pid": *\([0-9]*\).*/\1/p' > pid
+        larder backup run
+        refused larder up --service 2> refused
+        grep "chown -R larder: /etc/larder/usb" refused
+
+        larder stop
+        chown -R larder: /etc/larder/usb
+        larder up --service
+        "#,
+    );
+}
+
+#[test]
 fn adoption_does_not_lock_out_other_machines() {
     run_script(
         r#"

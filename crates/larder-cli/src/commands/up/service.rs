@@ -8,7 +8,9 @@ use crate::context::CliContext;
 use crate::systemd::{SERVICE, Unit};
 use larder_core::{Error, Result};
 use larder_daemon::actor::home_directory;
+use larder_daemon::backup::directory::as_directory;
 use larder_daemon::config::SYSTEM_CONFIG_FILE;
+use larder_daemon::config::backup_record::BackupRecord;
 use larder_daemon::config::paths::{SERVICE_DATA, contains_drive};
 use larder_daemon::control::client;
 use larder_daemon::control::status::StatusResponse;
@@ -49,6 +51,7 @@ pub fn hand_over(context: &CliContext, listen: Option<SocketAddr>) -> Result<()>
     let user_data = user_data.canonicalize().map_err(|e| Error::io(user_data.display().to_string(), e))?;
     let service_data = Path::new(SERVICE_DATA);
     check_unused(service_data)?;
+    check_backup_access(&user_data)?;
     configure(listen, &user_data)?;
     service.control(&["stop"])?;
     stop(context, &user_data)?;
@@ -112,6 +115,41 @@ fn sudo_user_drive() -> Result<PathBuf> {
     let home = home_directory(&user)
         .ok_or_else(|| Error::not_found(format!("user {user} has no home directory")))?;
     Ok(home.join(".local/share/larder"))
+}
+
+/// Checks that the service can continue a backup in a directory. The owner is not changed automatically,
+/// because the path comes from a file that an ordinary user controls.
+fn check_backup_access(user_data: &Path) -> Result<()> {
+    let Some(record) = BackupRecord::read(user_data)? else { return Ok(()) };
+    if as_directory(&record.url).is_none() {
+        return Ok(());
+    }
+    let url = &record.url;
+    let find = [
+        "find",
+        "-H",
+        url,
+        "(",
+        "!",
+        "-readable",
+        "-o",
+        "-type",
+        "d",
+        "!",
+        "-writable",
+        ")",
+        "-print",
+        "-quit",
+    ];
+    // `find` fails if its working directory is inaccessible.
+    let as_service = ["-C", "/", "runuser", "-u", SERVICE_USER, "--"];
+    if run("env", &[&as_service[..], &find].concat()).is_ok_and(|inaccessible| inaccessible.is_empty()) {
+        return Ok(());
+    }
+    Err(Error::denied(format!("the service could not write to the backup in {url}")).with_hint(format!(
+        "mount its disk where the user {SERVICE_USER} can reach it, and run `sudo chown -R {SERVICE_USER}: \
+         {url}`; for exFAT or SMB, mount it with uid={SERVICE_USER} instead"
+    )))
 }
 
 /// Checks that the drive of the service has no files.

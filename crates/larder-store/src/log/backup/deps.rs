@@ -33,6 +33,8 @@ pub struct BackupSettings {
     pub retention_ns: i64,
     /// The capacity of the drive in bytes, which is the maximum size of the log.
     pub drive_bytes: u64,
+    /// Whether data may be offloaded. If false, the capacity of the drive is that of its disk.
+    pub offloads: bool,
     /// The target for the log's local disk usage in bytes. If `None`, data is offloaded only when the disk is
     /// nearly full.
     pub local_bytes: Option<u64>,
@@ -46,6 +48,7 @@ impl Default for BackupSettings {
             interval_ns: 60 * SECOND_NS,
             retention_ns: 30 * DAY_NS,
             drive_bytes: 100 << 40,
+            offloads: true,
             local_bytes: None,
             files: Vec::new(),
         }

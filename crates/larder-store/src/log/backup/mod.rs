@@ -169,9 +169,39 @@ impl LogBackup {
     /// Offloads everything that can be offloaded. Returns the number of bytes freed.
     ///
     /// # Errors
-    /// `Unsupported` if the file system does not support holes; other disk errors.
+    /// `Invalid` if offloading is off; `Unsupported` if the file system does not support holes; other disk
+    /// errors.
     pub fn offload_all(&self) -> Result<u64> {
+        if !self.context.backup.settings.offloads {
+            return Err(Error::invalid("offloading is off for this backup")
+                .with_hint("to turn it on, start the server with --backup-local-size SIZE"));
+        }
         self.offloader.offload(u64::MAX)
+    }
+
+    /// Returns true if offloading is off, but some data is still only in the backup, as it is after a restore.
+    pub fn needs_fetch_back(&self) -> bool {
+        !self.context.backup.settings.offloads
+            && self.has_offloaded()
+            && self.context.role() != BackupRole::Detached
+    }
+
+    /// Fetches all data that is only in the backup, if [`LogBackup::needs_fetch_back`]. Uploads can continue in
+    /// the meantime.
+    ///
+    /// # Errors
+    /// `NoSpace` if the drive does not fit on the disk.
+    pub fn fetch_back(&self) -> Result<()> {
+        if !self.needs_fetch_back() {
+            return Ok(());
+        }
+        verify::fetch_all(&self.context, &mut |_| ())?;
+        // Saving the state during or after `detach` would attach the store to its backup again.
+        let _uploader = self.uploader.lock();
+        if self.needs_fetch_back() {
+            self.context.remote.update(|local| local.has_holes = false)?;
+        }
+        Ok(())
     }
 
     /// Fetches all offloaded data and detaches the store from its backup. The backup's objects are left
@@ -198,7 +228,7 @@ impl LogBackup {
     pub(super) fn available_bytes(&self) -> Result<Option<u64>> {
         let is_limited_by_disk =
             matches!(self.context.role(), BackupRole::Detached | BackupRole::Replaced { .. });
-        if is_limited_by_disk || !self.offloader.supports_holes() {
+        if is_limited_by_disk || !self.context.backup.settings.offloads || !self.offloader.supports_holes() {
             return Ok(None);
         }
         Ok(Some(self.context.backup.settings.drive_bytes.saturating_sub(self.context.engine.log_bytes()?)))

@@ -93,6 +93,9 @@ impl Offloader {
     /// Offloads if the disk is nearly full or the log exceeds its local size limit. Errors are only logged,
     /// and writers may then run out of space.
     pub(super) fn make_room(&self) {
+        if !self.context.backup.settings.offloads {
+            return;
+        }
         let guard = self.offload_lock.lock();
         let offloaded = self.bytes_to_free().and_then(|bytes| self.offload_locked(&guard, bytes));
         if let Err(error) = offloaded {

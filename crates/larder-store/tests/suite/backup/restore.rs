@@ -314,3 +314,28 @@ fn restore_downloads_only_the_last_segment_of_small_files() {
     assert!(other.occupied_bytes() < machine.occupied_bytes() / 5);
     assert_eq!(files(&restored), drive);
 }
+
+#[test]
+fn without_offloading_all_data_stays_on_the_disk_or_returns_to_it() {
+    let mut machine = Machine::new();
+    machine.settings.offloads = false;
+    machine.settings.local_bytes = Some(300 << 10);
+    let store = machine.open();
+    let drive = fill(&store, 0..30);
+    flush(&store);
+    backup(&store).tick().expect("nothing is due");
+    assert!(backup(&store).offload_all().is_err());
+    assert_eq!(backup(&store).status().offloaded_bytes, 0);
+
+    let next = machine.other_machine();
+    let store = next.restore();
+    next.objects.set_unreachable(true);
+    assert!(backup(&store).fetch_back().is_err() && backup(&store).needs_fetch_back());
+    next.objects.set_unreachable(false);
+    backup(&store).fetch_back().expect("the data is fetched");
+    drop(store);
+    next.objects.set_unreachable(true);
+    let store = next.open();
+    assert!(!backup(&store).needs_fetch_back());
+    assert_intact(&store, &drive);
+}
