@@ -45,21 +45,35 @@ pub(super) enum S3Response {
 /// The time by which an exchange must make progress. Clones share it.
 #[derive(Clone)]
 pub(super) struct Deadline {
-    at: Arc<Mutex<Instant>>,
+    times: Arc<Mutex<DeadlineTimes>>,
     stall_timeout: Duration,
 }
 
+struct DeadlineTimes {
+    last_progress: Instant,
+    due: Instant,
+}
+
 impl Deadline {
-    pub(super) fn new(stall_timeout: Duration) -> Self {
-        Self { at: Arc::new(Mutex::new(Instant::now() + stall_timeout)), stall_timeout }
+    /// Allows `first_timeout` for the first progress, and `stall_timeout` after that.
+    pub(super) fn new(first_timeout: Duration, stall_timeout: Duration) -> Self {
+        let now = Instant::now();
+        let times = DeadlineTimes { last_progress: now, due: now + first_timeout };
+        Self { times: Arc::new(Mutex::new(times)), stall_timeout }
+    }
+
+    /// Returns the time since the exchange last made progress.
+    pub(super) fn idle_time(&self) -> Duration {
+        self.times.lock().last_progress.elapsed()
     }
 
     pub(super) fn has_passed(&self) -> bool {
-        Instant::now() > *self.at.lock()
+        Instant::now() > self.times.lock().due
     }
 
     fn extend(&self, extra: Duration) {
-        *self.at.lock() = Instant::now() + self.stall_timeout + extra;
+        let now = Instant::now();
+        *self.times.lock() = DeadlineTimes { last_progress: now, due: now + self.stall_timeout + extra };
     }
 }
 

@@ -20,15 +20,24 @@ use larder_store::log::backup::ObjectStore;
 use md5::{Digest, Md5};
 use rusty_s3::{Bucket, Credentials, S3Action};
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::runtime::{Handle, Runtime};
 
 /// How long a request may go without making progress.
 const DEFAULT_STALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// The delays before each retry. They are few and short, because callers retry too.
-const RETRY_DELAYS: [Duration; 3] =
-    [Duration::from_millis(50), Duration::from_millis(200), Duration::from_millis(800)];
+/// A GET that has no response after this fraction of the stall timeout (3 s) is repeated, because a new request
+/// usually reaches a healthier server. The wait doubles each time, so that a slow store still works.
+const FIRST_GET_TIMEOUT_DIVISOR: u32 = 5;
+/// How long a call keeps retrying without making progress.
+const DEFAULT_RETRY_TIME: Duration = Duration::from_secs(30);
+/// The retry time until the store has been seen to work, and again after a call has given up. This reports a
+/// wrong endpoint quickly, and keeps readers from piling up during a long outage.
+const OUTAGE_RETRY_TIME: Duration = Duration::from_secs(1);
+/// The delay before the first retry. Each further delay is four times as long, up to the maximum.
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// How often a waiting call checks whether it has been canceled.
 const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a signature is valid. The clocks of this machine and of the store may differ by this much.
@@ -58,6 +67,9 @@ pub struct S3 {
     credentials: Credentials,
     client: HttpClient,
     stall_timeout: Duration,
+    retry_time: Duration,
+    /// True if a call has succeeded, and no call has run out of retries since.
+    is_working: AtomicBool,
     handle: Handle,
     /// `None` only during drop.
     runtime: Option<Runtime>,
@@ -101,6 +113,8 @@ impl S3 {
             credentials,
             client,
             stall_timeout: DEFAULT_STALL_TIMEOUT,
+            retry_time: DEFAULT_RETRY_TIME,
+            is_working: AtomicBool::new(false),
             handle,
             runtime: Some(runtime),
         })
@@ -112,34 +126,54 @@ impl S3 {
         self
     }
 
+    /// Sets how long a call keeps retrying without making progress. The default is 30 s.
+    pub fn with_retry_time(mut self, retry_time: Duration) -> Self {
+        self.retry_time = retry_time;
+        self
+    }
+
     /// Performs an action, retrying transient failures. Returns `None` if the object does not exist.
     fn call(&self, name: &str, action: &Action) -> Result<Option<Bytes>> {
         let key = self.url.key(name)?;
-        let started = Instant::now();
-        let mut delays = RETRY_DELAYS.into_iter();
-        loop {
+        let was_working = self.is_working.load(Ordering::Relaxed);
+        let retry_time = if was_working { self.retry_time } else { self.retry_time.min(OUTAGE_RETRY_TIME) };
+        let mut first_timeout = match action {
+            Action::Get(_) if was_working => self.stall_timeout / FIRST_GET_TIMEOUT_DIVISOR,
+            _ => self.stall_timeout,
+        };
+        let mut delay = FIRST_RETRY_DELAY;
+        // Time spent transferring does not count, or a slow connection would never get a second attempt.
+        let mut idle_time = Duration::ZERO;
+        let found = loop {
             stop::check()?;
-            let (error, is_transient) = match self.attempt(&key, action) {
-                Ok(S3Response::Success(body)) => return Ok(Some(body)),
-                Ok(S3Response::Rejected(rejection)) if rejection.is_missing() => return Ok(None),
+            let deadline = Deadline::new(first_timeout, self.stall_timeout);
+            let (error, is_transient) = match self.attempt(&key, action, &deadline) {
+                Ok(S3Response::Success(body)) => break Some(body),
+                Ok(S3Response::Rejected(rejection)) if rejection.is_missing() => break None,
                 Ok(S3Response::Rejected(rejection)) => {
                     (rejection.to_error(self.url.region()), rejection.is_transient())
                 }
                 Err(error) => (error, true),
             };
             stop::check()?;
-            // Retry only early failures, so that an unresponsive store blocks the caller for at most 20 s.
-            let has_time = started.elapsed() < self.stall_timeout / 3;
-            let Some(delay) = delays.next().filter(|_| is_transient && has_time) else {
+            idle_time += deadline.idle_time();
+            if !is_transient || idle_time >= retry_time {
+                self.is_working.fetch_and(!is_transient, Ordering::Relaxed);
                 return Err(error.context(format_args!("bucket {}", self.signer.name())));
-            };
+            }
             tracing::debug!(%error, name, "retrying request");
             self.block_on(async move { tokio::time::sleep(delay).await }, None)?;
-        }
+            idle_time += delay;
+            delay = MAX_RETRY_DELAY.min(delay * 4);
+            if deadline.has_passed() {
+                first_timeout = self.stall_timeout.min(first_timeout * 2);
+            }
+        };
+        self.is_working.store(true, Ordering::Relaxed);
+        Ok(found)
     }
 
-    fn attempt(&self, key: &str, action: &Action) -> Result<S3Response> {
-        let deadline = Deadline::new(self.stall_timeout);
+    fn attempt(&self, key: &str, action: &Action, deadline: &Deadline) -> Result<S3Response> {
         let credentials = Some(&self.credentials);
         let mut request =
             Request::builder().header(USER_AGENT, concat!("larder/", env!("CARGO_PKG_VERSION")));
@@ -166,10 +200,10 @@ impl S3 {
                 self.signer.delete_object(credentials, key).sign(SIGNATURE_LIFETIME)
             }
         };
-        let request = request.uri(url.as_str()).body(UploadBody::new(upload, &deadline));
+        let request = request.uri(url.as_str()).body(UploadBody::new(upload, deadline));
         let request =
             request.map_err(|error| Error::unavailable("cannot build the request").with_source(error))?;
-        self.block_on(exchange::exchange(self.client.clone(), request, wanted), Some(&deadline))?
+        self.block_on(exchange::exchange(self.client.clone(), request, wanted), Some(deadline))?
     }
 
     /// Runs `work` on the client's runtime until it completes, is canceled or misses its deadline.

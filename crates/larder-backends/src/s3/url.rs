@@ -11,7 +11,8 @@ const DEFAULT_REGION: &str = "us-east-1";
 /// The maximum prefix length. S3 allows 1,024 bytes for a whole object key.
 const MAX_PREFIX_BYTES: usize = 800;
 
-/// A prefix in a bucket: `s3://BUCKET/PREFIX?endpoint=URL&region=REGION`. Only the bucket is required.
+/// A prefix in a bucket: `s3://BUCKET/PREFIX?endpoint=URL&region=REGION&addressing=STYLE`. Only the bucket is
+/// required.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct S3Url {
     bucket: String,
@@ -20,6 +21,9 @@ pub struct S3Url {
     /// `None` for AWS.
     endpoint: Option<String>,
     region: Option<String>,
+    /// `virtual` puts the bucket's name in the host name, and `path` puts it in the path. By default, only AWS
+    /// gets virtual-host addressing, because other stores need wildcard DNS for it.
+    addressing: Option<String>,
 }
 
 impl S3Url {
@@ -59,9 +63,14 @@ impl S3Url {
         // Use a virtual host name only if the bucket name is a single DNS label, because AWS's wildcard
         // certificates cover only one label in front of the host.
         let is_label = self.bucket.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
-        let style = if self.endpoint.is_none() && is_label { UrlStyle::VirtualHost } else { UrlStyle::Path };
+        let style = match self.addressing.as_deref() {
+            Some("virtual") => UrlStyle::VirtualHost,
+            None if self.endpoint.is_none() && is_label => UrlStyle::VirtualHost,
+            _ => UrlStyle::Path,
+        };
         let endpoint = self.endpoint.as_ref().unwrap_or(&aws).parse().map_err(|_| bad_endpoint())?;
-        Bucket::new(endpoint, style, self.bucket.clone(), region.to_owned()).map_err(|_| bad_endpoint())
+        Bucket::new(endpoint, style, self.bucket.clone(), region.to_owned())
+            .map_err(|_| invalid("the bucket's name and the endpoint do not form a valid address"))
     }
 }
 
@@ -90,16 +99,26 @@ impl FromStr for S3Url {
         if prefix.contains(['&', '=', '#']) {
             return Err(invalid("a prefix cannot contain &, = or #, and options follow a question mark"));
         }
-        let mut url = Self { bucket: bucket.into(), prefix: prefix.into(), endpoint: None, region: None };
+        let mut url = Self {
+            bucket: bucket.into(),
+            prefix: prefix.into(),
+            endpoint: None,
+            region: None,
+            addressing: None,
+        };
         for option in options.split('&').filter(|option| !option.is_empty()) {
             match option.split_once('=') {
                 Some(("endpoint", value)) if url.endpoint.is_none() => {
                     url.endpoint = Some(parse_endpoint(value)?);
                 }
                 Some(("region", value)) if url.region.is_none() => url.region = Some(parse_region(value)?),
+                Some(("addressing", value @ ("virtual" | "path"))) if url.addressing.is_none() => {
+                    url.addressing = Some(value.to_owned());
+                }
                 _ => {
                     return Err(invalid(
-                        "the only options are endpoint and region, and each may appear once",
+                        "the only options are endpoint, region and addressing (virtual or path), and each may \
+                         appear once",
                     ));
                 }
             }
@@ -116,7 +135,9 @@ impl fmt::Display for S3Url {
             write!(f, "/{}", self.prefix)?;
         }
         let mut separator = '?';
-        for (name, value) in [("endpoint", &self.endpoint), ("region", &self.region)] {
+        for (name, value) in
+            [("endpoint", &self.endpoint), ("region", &self.region), ("addressing", &self.addressing)]
+        {
             if let Some(value) = value {
                 write!(f, "{separator}{name}={value}")?;
                 separator = '&';
@@ -177,7 +198,7 @@ mod tests {
     use super::*;
 
     /// URLs, and where they store the object `a/1`.
-    const VALID: [[&str; 2]; 8] = [
+    const VALID: [[&str; 2]; 10] = [
         ["s3://photos", "https://photos.s3.us-east-1.amazonaws.com/a/1"],
         [
             "s3://photos/my drive/?region=eu-west-1",
@@ -189,6 +210,8 @@ mod tests {
         ["s3://photos/?region=garage&endpoint=http://[::1]:3900", "http://[::1]:3900/photos/a/1"],
         ["s3://photos?endpoint=xn--bcher-kva.example", "https://xn--bcher-kva.example/photos/a/1"],
         ["s3://photos?endpoint=https://example.org/s3", "https://example.org/s3/photos/a/1"],
+        ["s3://photos/p?addressing=virtual&endpoint=s3.example:9000", "https://photos.s3.example:9000/p/a/1"],
+        ["s3://photos?addressing=path", "https://s3.us-east-1.amazonaws.com/photos/a/1"],
     ];
 
     fn object_url(url: &S3Url) -> String {
@@ -224,6 +247,9 @@ mod tests {
             "s3://photos?endpoint=",
             "s3://photos?endpoint=host?region=secret",
             "s3://photos?password=secret",
+            "s3://photos?addressing=secret",
+            "s3://photos?addressing=virtual&endpoint=127.0.0.1",
+            "s3://photos?addressing=virtual&endpoint=[::1]",
             "s3://photos?region=a&region=secret",
         ] {
             let error = text.parse::<S3Url>().expect_err(text);

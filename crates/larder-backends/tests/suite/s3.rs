@@ -119,14 +119,16 @@ fn client_recovers_after_an_outage() -> larder_core::Result<()> {
 }
 
 fn check_outages(bucket: &Bucket) -> larder_core::Result<()> {
-    let s3 = client(&bucket.url("p"));
+    let s3 = client(&bucket.url("p")).with_retry_time(Duration::from_secs(1));
     s3.put("a", "text".into())?;
     bucket.kill();
     assert_eq!(s3.get("a", None).expect_err("the store is down").kind(), ErrorKind::Unavailable);
     bucket.restart();
     assert_eq!(s3.get("a", None)?, Some("text".into()));
     bucket.pause();
-    let impatient = client(&bucket.url("p")).with_stall_timeout(Duration::from_millis(200));
+    let impatient = client(&bucket.url("p"))
+        .with_stall_timeout(Duration::from_millis(200))
+        .with_retry_time(Duration::ZERO);
     for result in [impatient.get("a", None).map(drop), impatient.put("b", vec![0; 16 << 20].into())] {
         assert!(message_with_hint(&result.expect_err("the store is paused")).contains("is not responding"));
     }
@@ -144,20 +146,69 @@ fn garage_behaves_like_the_in_memory_store() -> larder_core::Result<()> {
     check_outages(&bucket)
 }
 
+/// Fails the next `count` requests with a transient error.
+fn fail_next(objects: &MemoryObjects, count: u32) {
+    let calls = AtomicU32::new(0);
+    objects.set_hook(move |_, _| {
+        if calls.fetch_add(1, Ordering::Relaxed) < count { Err(Error::unavailable("busy")) } else { Ok(()) }
+    });
+}
+
 #[test]
-fn transient_errors_are_retried_a_few_times() {
+fn store_that_has_not_worked_yet_is_retried_only_a_few_times() {
     let bucket = in_memory();
     let objects = bucket.objects().expect("the store is in memory");
-    let s3 = client(&bucket.url(""));
-    let calls = AtomicU32::new(0);
-    objects.set_hook(move |_, _| match calls.fetch_add(1, Ordering::Relaxed) {
-        0 | 1 => Err(Error::unavailable("busy")),
-        _ => Ok(()),
-    });
-    s3.put("a", "text".into()).expect("the third request succeeds");
+    fail_next(objects, 2);
+    client(&bucket.url("")).put("a", "text".into()).expect("the third request succeeds");
     objects.set_faults(0, Faults { busy: 1, ..Faults::default() });
-    assert_eq!(s3.get("a", None).expect_err("the store stays busy").kind(), ErrorKind::Unavailable);
+    let error = client(&bucket.url("")).get("a", None).expect_err("the store stays busy");
+    assert_eq!(error.kind(), ErrorKind::Unavailable);
     assert_eq!(objects.counts().gets, 4);
+}
+
+#[test]
+#[ignore = "slow; tests/run runs it"]
+fn reader_rides_out_a_burst_of_errors() -> larder_core::Result<()> {
+    let bucket = in_memory();
+    let s3 = client(&bucket.url(""));
+    s3.put("a", "text".into())?;
+    fail_next(bucket.objects().expect("the store is in memory"), 4);
+    assert_eq!(s3.get("a", Some(0..2))?, Some("te".into()));
+    Ok(())
+}
+
+#[test]
+fn stalled_get_is_repeated() -> larder_core::Result<()> {
+    let connections = AtomicU32::new(0);
+    let address = listen(move |mut stream| match connections.fetch_add(1, Ordering::Relaxed) {
+        // Never respond, and wait for the client to hang up.
+        1 => io::copy(&mut stream, &mut io::sink()).map(drop),
+        _ => response(&mut stream, "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\nab"),
+    });
+    let s3 = client(&Bucket::url_at(address, "")).with_stall_timeout(Duration::from_secs(5));
+    for _ in 0..2 {
+        assert_eq!(s3.get("a", None)?, Some("ab".into()));
+    }
+    Ok(())
+}
+
+#[test]
+fn time_spent_transferring_does_not_use_up_the_retries() -> larder_core::Result<()> {
+    let connections = AtomicU32::new(0);
+    let address = listen(move |mut stream| {
+        response(&mut stream, "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 13\r\n\r\n")?;
+        if connections.fetch_add(1, Ordering::Relaxed) > 0 {
+            return stream.write_all(b"the whole one");
+        }
+        // The first response trickles in for longer than a new client retries, and is then cut off.
+        for _ in 0..12 {
+            Stop::new().pause(Duration::from_millis(100));
+            stream.write_all(b"x")?;
+        }
+        Ok(())
+    });
+    assert_eq!(client(&Bucket::url_at(address, "")).get("a", None)?, Some("the whole one".into()));
+    Ok(())
 }
 
 #[test]
