@@ -347,6 +347,11 @@ fn commands_that_would_bypass_the_primary_are_rejected() {
         let rejected = process::run(&mut mismatched.command(), TIMEOUT_SECS);
         assert!(rejected.code() > 0 && !rejected.stderr.contains("hidden"), "{rejected}");
     }
+    let restore = ["up", "--no-mount", "--listen", "127.0.0.1:0", "--take-over", "--restore-from"];
+    let outsider = backends.machine().env;
+    let mut restore = outsider.command(&[&restore[..], &[&backends.bucket.url("drive")]].concat());
+    let rejected = process::run(restore.arg("--backup-key").arg(outsider.path("key")), TIMEOUT_SECS);
+    assert!(rejected.code() == 2 && rejected.stderr.contains("belongs to a cluster"), "{rejected}");
     assert_eq!(backends.database.sql("SELECT generation FROM larder_drives"), "1");
     stop(primary);
     let point = machine.env.path("home").display().to_string();

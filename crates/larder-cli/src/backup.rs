@@ -38,6 +38,15 @@ pub enum BackupCommand {
         #[arg(long)]
         force: bool,
     },
+    /// Take the backup back from a server that was restored from it
+    ///
+    /// Use this after a restore that was only meant as a test. The other server is no longer backed up, and
+    /// its changes are not merged into this drive.
+    Reclaim {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
     /// Download all offloaded data, and stop backing up
     Stop {
         /// Do not ask for confirmation
@@ -59,13 +68,16 @@ impl BackupCommand {
             Self::Drill => BackupRequest::Drill,
             Self::Offload => BackupRequest::Offload,
             Self::Prune { force } => BackupRequest::Prune { force },
+            Self::Reclaim { yes } => confirm_reclaim(yes).map(|()| BackupRequest::Reclaim)?,
             Self::Stop { yes: true } => BackupRequest::Stop,
             Self::Stop { yes: false } => confirm_stop(context).map(|()| BackupRequest::Stop)?,
         };
         let response = progress::send_request(&context.store()?, ControlRequest::Backup { request })?;
         let show_change = |text: fn(BackupChangeResponse) -> String| context.show(&response, text);
         match self {
-            Self::Status | Self::Run => context.show(&response, |backup| format_status(&backup)),
+            Self::Status | Self::Run | Self::Reclaim { .. } => {
+                context.show(&response, |backup| format_status(&backup))
+            }
             Self::Verify => context.show(&response, format_verify),
             Self::Drill => context.show(&response, format_drill),
             Self::Offload => show_change(|change| {
@@ -86,6 +98,14 @@ impl BackupCommand {
             _ => Ok(ExitCode::SUCCESS),
         }
     }
+}
+
+fn confirm_reclaim(is_confirmed: bool) -> Result<()> {
+    let consequence = "changes made on the other server would no longer be in the backup";
+    if is_confirmed || prompt::confirm(&format!("Take the backup back? Afterward, {consequence}. [y/N] "))? {
+        return Ok(());
+    }
+    Err(Error::invalid(consequence).with_hint("pass `--yes` to reclaim the backup"))
 }
 
 /// Asks for confirmation before stopping the backup. A view of a restore point has no backup to lose, so it
@@ -113,7 +133,8 @@ pub fn summary(backup: &BackupResponse) -> String {
             let host = backup.replaced_by.as_deref().unwrap_or_default();
             return format!(
                 "{host} has taken over this drive. This server is no longer backed up, and its last \
-                 {unsent} of changes exist only here. Save any files that you need, then stop it"
+                 {unsent} of changes exist only here. Save any files that you need and stop it, or run \
+                 `larder backup reclaim` if the other server was only a test"
             );
         }
         Role::View => {

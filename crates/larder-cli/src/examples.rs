@@ -86,6 +86,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("Check that the drive can be restored", "larder backup drill"),
     ("Free as much disk space as possible", "larder backup offload"),
     ("Delete expired restore points now", "larder backup prune"),
+    ("Resume backing up after a trial restore on another machine", "larder backup reclaim"),
     ("Stop backing up, without a confirmation prompt", "larder backup stop --yes"),
     ("Show how much is stored", "larder admin stats"),
     ("Verify the data without saturating the disk", "larder admin scrub --rate 50MiB/s"),

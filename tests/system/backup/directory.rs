@@ -36,7 +36,7 @@ fn backup_catches_up_when_its_disk_returns() {
     assert!(eventually(|| backup_status(&home)["unsent_bytes"] == 0), "{}", backup_status(&home));
     backup(&home, "drill");
     server.kill();
-    let replacement = env_with_key(&["--restore-from", text(&disk)]);
+    let replacement = env_with_key(&["--restore-from", text(&disk), "--take-over"]);
     let server = replacement.start();
     assert_eq!(get(&mut server.client(), "first"), b"with the disk");
     assert_eq!(get(&mut server.client(), "second"), b"without the disk");
@@ -54,7 +54,7 @@ fn restored_drive_does_not_depend_on_the_backup_disk() {
     assert!(backup(&home, "offload")["offloaded_bytes"].as_u64() > Some(4 << 20));
     server.kill();
 
-    let replacement = env_with_key(&["--restore-from", text(&disk)]);
+    let replacement = env_with_key(&["--restore-from", text(&disk), "--take-over"]);
     let server = replacement.start();
     assert!(eventually(|| backup_status(&replacement)["is_fetching"] == false));
     fs::remove_dir_all(&disk).expect("the backup is removed");

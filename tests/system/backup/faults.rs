@@ -41,6 +41,7 @@ fn invalid_backup_settings_change_nothing() {
         (other_key(), ["--backup", &url], "already contains a drive"),
         (other_key(), ["--restore-from", &url], "key"),
         (env_with_credentials(), ["--restore-from", &url], "requires the backup key"),
+        (backup_env(&[]), ["--restore-from", &url], "add --take-over"),
         (backup_env(&[]), ["--restore-from", &empty], "no backup"),
         (backup_env(&[]), ["--at", "2h"], "requires --restore-from"),
     ] {
@@ -91,7 +92,10 @@ fn backup_key_is_shown_once_and_restores_the_drive() {
 
     let replacement = env_with_credentials();
     let restore = replacement.command(&[&SERVE[..], &["--restore-from", &url, "--daemon"]].concat());
-    process::start(&mut on_terminal(&restore)).feed(format!("{key}\n").as_bytes()).finish(TIMEOUT_SECS).ok();
+    process::start(&mut on_terminal(&restore))
+        .feed(format!("{key}\ny\n").as_bytes())
+        .finish(TIMEOUT_SECS)
+        .ok();
     let pid = replacement.json(&["status"], TIMEOUT_SECS)["pid"].as_i64().expect("it runs in the background");
     process::signal(pid as i32, libc::SIGKILL);
     assert!(eventually(|| replacement
@@ -126,7 +130,7 @@ fn server_works_while_the_bucket_is_unreachable() {
     server.kill();
     assert!(home.log().matches("backup failed").count() <= 2, "expected one per start: {}", home.log());
 
-    let replacement = backup_env(&["--restore-from", &url]);
+    let replacement = backup_env(&["--restore-from", &url, "--take-over"]);
     let server = replacement.start();
     assert_eq!(get(&mut server.client(), "first"), b"while it hangs");
     assert_eq!(get(&mut server.client(), "second"), b"while it is away");

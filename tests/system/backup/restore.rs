@@ -39,7 +39,7 @@ fn restore_keeps_users_links_and_devices() {
     world.disconnect();
     world.server.take().expect("the server is running").kill();
     device.write("meanwhile", b"without a server");
-    world.server_env = backup_env(&["--restore-from", &url]);
+    world.server_env = backup_env(&["--restore-from", &url, "--take-over"]);
     world.server = Some(world.server_env.start());
     world.reconnect();
 
@@ -73,7 +73,7 @@ fn a_restored_server_has_the_same_certificate() {
     // Stopping the server backs up the login, even though the backup interval has not elapsed yet.
     server.stop();
 
-    let second = backup_env(&["--restore-from", &url, "--tls-self-signed"]).on_port(port);
+    let second = backup_env(&["--restore-from", &url, "--take-over", "--tls-self-signed"]).on_port(port);
     let server = second.start();
     assert_eq!(second.json(&["status"], TIMEOUT_SECS)["fingerprint"], fingerprint);
     laptop.json(&["project", "list", "--server", &address], TIMEOUT_SECS);
@@ -129,7 +129,7 @@ fn point_in_time_view_does_not_modify_the_backup() {
     let independent = LineProcess::start(&mut start);
     independent.line(TIMEOUT_SECS);
     assert_eq!(backup(&past_env, "run")["role"], "primary");
-    let restored = backup_env(&["--restore-from", &new_url]);
+    let restored = backup_env(&["--restore-from", &new_url, "--take-over"]);
     assert_eq!(get(&mut restored.start().client(), "letter"), b"first");
 }
 
@@ -141,7 +141,7 @@ fn replaced_primary_stops_backing_up_and_warns() {
     let old = former_env.start();
     put(&mut old.client(), "both", b"sent");
     backup(&former_env, "run");
-    let next_env = backup_env(&["--restore-from", &url]);
+    let next_env = backup_env(&["--restore-from", &url, "--take-over"]);
     let new = next_env.start();
     put(&mut new.client(), "new", b"of the next one");
     put(&mut old.client(), "old", b"only here");
@@ -159,12 +159,30 @@ fn replaced_primary_stops_backing_up_and_warns() {
     new.stop();
     old.stop();
 
-    let third = backup_env(&["--restore-from", &url]);
+    let third = backup_env(&["--restore-from", &url, "--take-over"]);
     let last = third.start();
     assert_eq!(get(&mut last.client(), "new"), b"of the next one");
     let response = last.client().send("GET", "/dav/home/old", &[], b"").expect("the server responds");
     assert_eq!(response.status, 404);
     last.stop();
+}
+
+#[test]
+fn real_server_reclaims_its_backup_after_a_trial_restore() {
+    let (bucket, _) = bucket_in_memory();
+    let url = bucket.url("home");
+    let home = backup_env(&["--backup", &url]);
+    let server = home.start();
+    backup(&home, "run");
+    let restore = || backup_env(&[]).with_config(&format!("restore-from = {url:?}\ntake-over = true"));
+    restore().start().stop();
+    put(&mut server.client(), "letter", b"after the trial");
+    assert_eq!(home.run(&["backup", "run"], TIMEOUT_SECS).code(), 1);
+    assert_eq!(home.run(&["backup", "reclaim"], TIMEOUT_SECS).code(), 2, "confirmation is required");
+    assert_eq!(home.json(&["backup", "reclaim", "--yes"], TIMEOUT_SECS)["role"], "primary");
+    home.run(&["backup", "status"], TIMEOUT_SECS).ok();
+    server.kill();
+    assert_eq!(get(&mut restore().start().client(), "letter"), b"after the trial");
 }
 
 #[test]

@@ -85,9 +85,10 @@ impl Cluster {
         })
     }
 
-    /// Returns a test environment for a server that has only the bucket and the key.
+    /// Returns a test environment for a server that has only the bucket and the key. It is a view, because a
+    /// restore must not take over the backup of a cluster.
     pub fn empty_machine(&self) -> TestEnv {
-        env_with_key(&self.key).with_args(&["--restore-from", &self.bucket.url(PREFIX)])
+        env_with_key(&self.key).with_args(&["--restore-from", &self.bucket.url(PREFIX), "--at", "0s"])
     }
 }
 

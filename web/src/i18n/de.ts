@@ -404,7 +404,7 @@ export const features: FeatureTexts = {
     warnings: {
       replaced: [
         "Ein anderer Server führt dieses Laufwerk weiter",
-        "Änderungen hier sind in keiner Kopie. Sichere die Dateien, die du brauchst, und beende diesen Server.",
+        "Änderungen hier sind in keiner Kopie. Sichere die Dateien, die du brauchst, und beende diesen Server. War der andere nur ein Test, führe hier `larder backup reclaim` aus.",
       ],
       restore_point_view: [
         "Dieser Server zeigt das Laufwerk, wie es früher war",

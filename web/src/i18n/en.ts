@@ -407,7 +407,7 @@ export const features = {
     warnings: {
       replaced: [
         "Another server has taken over this drive",
-        "Changes made here are not backed up. Save the files you need, then stop this server.",
+        "Changes made here are not backed up. Save the files you need, then stop this server. If the other server was only a test, run `larder backup reclaim` here.",
       ],
       restore_point_view: [
         "This server shows an earlier state of the drive",

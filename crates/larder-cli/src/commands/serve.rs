@@ -2,7 +2,7 @@
 //! use `plan`.
 
 use crate::context::CliContext;
-use crate::prompt;
+use crate::{escape, prompt};
 use larder_core::{Error, Result};
 use larder_daemon::backup::start;
 use larder_daemon::config::options::{GlobalOptions, ServerOptions};
@@ -54,7 +54,8 @@ pub fn serve(context: &CliContext, options: &ServerOptions, mount: Option<MountP
     let at = options.backup.at.as_deref();
     if context.config.should_restore(&options.backup) {
         // Restore before moving to the background, while the terminal can still prompt for the key.
-        start::restore(&store, &backup, at, prompt::backup_key)?;
+        let confirm = |question: &str| prompt::confirm(&escape::line(question));
+        start::restore(&store, &backup, at, prompt::backup_key, confirm)?;
     } else if at.is_some() {
         return Err(Error::invalid("--at requires --restore-from"));
     }

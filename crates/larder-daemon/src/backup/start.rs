@@ -14,7 +14,8 @@ use crate::drive::open_drive::{log_deps, prepare_directory};
 use crate::time;
 use larder_core::{Error, ErrorKind, Result, hex};
 use larder_drive::Clock;
-use larder_store::log::backup::{self, ObjectStore, RestoreMode, Standby, has_backup};
+use larder_store::log::LogDeps;
+use larder_store::log::backup::{self, BackupDeps, ObjectStore, RestoreMode, Standby, has_backup};
 use std::path::Path;
 
 /// Returns the drive's backup, if it already has one or `config` adds one, and saves its settings in the data
@@ -54,9 +55,10 @@ pub fn prepare(store: &StoreSettings, config: &BackupConfig) -> Result<Option<Dr
 
 /// Restores the backup into an empty data directory, or creates a point-in-time view if `at` is given. Does
 /// nothing if the directory has already been restored in the same way. Calls `prompt_for_key` if the settings
-/// do not include the key.
+/// do not include the key, and `confirm` with a question before it takes the backup away from another server.
 ///
 /// # Errors
+/// - `Invalid` if that is not confirmed, or if the backup belongs to a cluster.
 /// - `Exists` if the directory contains another drive.
 /// - `NotFound` if there is no backup, or no restore point for that time.
 /// - `Denied` if the key is wrong.
@@ -66,6 +68,7 @@ pub fn restore(
     config: &BackupConfig,
     at: Option<&str>,
     prompt_for_key: impl FnOnce() -> Result<[u8; 32]>,
+    confirm: impl FnOnce(&str) -> Result<bool>,
 ) -> Result<()> {
     let data = &store.data;
     let saved = BackupRecord::read(data)?;
@@ -91,6 +94,10 @@ pub fn restore(
     let record = record(url, data, config, None, false)?;
     let key = config.key.map_or_else(prompt_for_key, Ok)?;
     let DriveBackup { mut record, deps: backup, .. } = BackupRecord { key, ..record }.connect()?;
+    if at.is_none() {
+        let confirm = |question: &str| Ok(config.may_take_over || confirm(question)?);
+        check_takeover(data, &deps, &backup, confirm).map_err(|error| error.context(&record.url))?;
+    }
     prepare_directory(data)?;
     let restored = backup::restore(data, &deps, &backup, mode).map_err(|error| match error.kind() {
         ErrorKind::Exists if data.join(KEY_FILE).exists() => {
@@ -111,6 +118,34 @@ pub fn restore(
     }
     record.view = at.map(|at| PointInTimeView { asked: at.to_owned(), as_of: time::rfc3339(restored.as_of) });
     record.save(data)
+}
+
+/// Checks that a restore may take the backup away from the server that made it. The user always has to decide,
+/// because the backup does not show whether that server is gone or only idle.
+fn check_takeover(
+    data: &Path,
+    deps: &LogDeps,
+    backup: &BackupDeps,
+    confirm: impl FnOnce(&str) -> Result<bool>,
+) -> Result<()> {
+    let Some(primary) = backup::current_primary(data, deps, backup)? else { return Ok(()) };
+    let host = &primary.host;
+    if primary.is_in_cluster {
+        let message = format!("this backup belongs to a cluster, whose last primary was {host}");
+        return Err(Error::invalid(message).with_hint(
+            "start with --backup and --cluster instead, even if the database is new; to only look at the \
+             backup, add `--at 0s`",
+        ));
+    }
+    let last_upload = primary.last_upload.map(|at| time::to_local(&time::rfc3339(at)));
+    let last_upload = last_upload.map(|at| format!(" (last upload: {at})")).unwrap_or_default();
+    let consequence = format!("restoring ends the backups of the server on {host}{last_upload}");
+    if confirm(&format!("To only test the backup, use `--at 0s` instead: {consequence}. Take over? [y/N] "))?
+    {
+        return Ok(());
+    }
+    Err(Error::invalid(consequence)
+        .with_hint("if that server is gone, add --take-over; to only test the backup, add `--at 0s`"))
 }
 
 /// Returns the configured URL, or the saved URL if none is configured. The saved URL is also used if it only

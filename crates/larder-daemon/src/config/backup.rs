@@ -34,6 +34,8 @@ pub struct BackupConfig {
     pub tuning: BackupTuning,
     /// True if the backup is shared by the servers of a cluster, and may therefore already contain a drive.
     pub is_shared: bool,
+    /// True if a restore may take the backup away from another server without asking.
+    pub may_take_over: bool,
     /// Where the server is about to mount its drive, which must not contain the backup.
     pub mount_point: Option<PathBuf>,
 }
@@ -79,6 +81,7 @@ impl Config {
             credentials: credentials(),
             tuning,
             is_shared: false,
+            may_take_over: options.take_over.or(file.take_over).unwrap_or(false),
             mount_point: None,
         })
     }

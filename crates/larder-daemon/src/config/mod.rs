@@ -91,6 +91,7 @@ struct ConfigFile {
     backup_local_size: Option<String>,
     drive_size: Option<String>,
     restore_from: Option<String>,
+    take_over: Option<bool>,
     cluster: Option<String>,
     encryption_key: Option<PathBuf>,
     history_days: Option<u32>,

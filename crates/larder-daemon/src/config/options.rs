@@ -222,6 +222,19 @@ pub struct BackupOptions {
     /// empty, and continue backing up there. Stop the old server first
     #[arg(long, env = "LARDER_RESTORE_FROM", value_name = "DIR|URL")]
     pub restore_from: Option<String>,
+    /// With --restore-from, do not ask before taking the backup away from the server that made it. Required
+    /// without a terminal
+    #[arg(
+        long,
+        env = "LARDER_TAKE_OVER",
+        value_name = "true|false",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true",
+        hide_possible_values = true,
+        value_parser = BoolishValueParser::new()
+    )]
+    pub take_over: Option<bool>,
     /// With --restore-from, serve a temporary view of the drive at this time, such as "2026-11-20 18:00", or
     /// 2h for two hours ago. This does not affect the backup or the running server
     #[arg(long, value_name = "TIME")]

@@ -54,6 +54,10 @@ pub fn execute(opened: &OpenDrive, request: BackupRequest, progress: &dyn Fn(Tas
             report_step("Sending");
             encode(backup.flush().map(|()| BackupResponse::read(opened)))
         }
+        BackupRequest::Reclaim => {
+            report_step("Sending");
+            encode(backup.reclaim().map(|()| BackupResponse::read(opened)))
+        }
         BackupRequest::Verify => encode(verify(backup, progress)),
         BackupRequest::Drill => encode(match drill(opened.settings(), drive_backup, progress) {
             // The drill ran out of disk space, so offload as much as possible and retry. Automatic offloading

@@ -216,6 +216,8 @@ pub enum BackupRequest {
         /// Whether to delete more than a tenth of the backup if that much has expired.
         force: bool,
     },
+    /// Take the backup back from a server that was restored from it.
+    Reclaim,
     /// Download all offloaded data and stop backing up. The objects in the bucket are kept.
     Stop,
 }

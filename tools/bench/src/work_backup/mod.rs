@@ -88,6 +88,7 @@ fn restore(env: &Environment, table: &mut Table) -> io::Result<()> {
     table.note(format!("restore: {files} files of {SMALL_BYTES} bytes"));
     let mut flags = env.backup_flags();
     flags[0] = "--restore-from".into();
+    flags.push("--take-over".into());
     for round in 0..env.options.rounds {
         env.options.prepare_machine()?;
         let started = Instant::now();

@@ -113,7 +113,7 @@ pub(super) fn prepare_failover(
     } else {
         replace_local_data(remote, deps, &require_complete(previous.clone())?, tail)?;
     }
-    let marker = EpochMarker { token: remote.local().token, host: backup.host.clone() };
+    let marker = EpochMarker { token: remote.local().token, host: backup.host.clone(), is_in_cluster: true };
     primaries::claim(objects, last_epoch, tail.epoch(), &marker)?;
     let entries = previous.as_ref().map(|previous| previous.entries);
     let newest = primaries::newest_manifest(objects, tail.epoch(), previous)?;

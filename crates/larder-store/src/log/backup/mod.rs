@@ -9,6 +9,7 @@
 //!
 //! See `docs/design/backup.md` and `docs/decisions/0600-backup-without-listing.md`.
 
+mod claims;
 mod deps;
 mod draft;
 mod end_marks;
@@ -20,6 +21,7 @@ mod uploader;
 mod verify;
 
 pub use super::backup_format::{ObjectStore, PendingRow, TailRow, TailStore, TrafficStats};
+pub use claims::{CurrentPrimary, current_primary};
 pub use deps::{BackupDeps, BackupRole, BackupSettings, BackupStatus};
 pub use failover::Standby;
 pub use restore::{RestoreMode, RestoreReport, restore};
@@ -134,6 +136,21 @@ impl LogBackup {
         let end = self.context.engine.appender.end();
         while self.uploader.lock().upload_next(Urgency::Now)? && self.context.progress.lock().end < end {}
         Ok(())
+    }
+
+    /// Takes the backup back from a server that was restored from it, and uploads everything. That server's
+    /// changes are then no longer part of the backup.
+    ///
+    /// # Errors
+    /// `Unsupported` for a point-in-time view or a store with a WAL tail.
+    pub fn reclaim(&self) -> Result<()> {
+        let mut uploader = self.uploader.lock();
+        if self.context.tail.is_some() || self.context.role() == BackupRole::Detached {
+            return Err(Error::unsupported("a view or a server in a cluster cannot reclaim a backup"));
+        }
+        uploader.reclaim()?;
+        drop(uploader);
+        self.flush()
     }
 
     /// Returns the backup's lag, size and other status. Does not use the network.

@@ -76,7 +76,8 @@ pub fn restore(
     }
     remote.update(|local| (local.is_partial, local.is_detached) = (true, mode != RestoreMode::TakeOver))?;
     let as_of = if mode == RestoreMode::TakeOver {
-        let marker = EpochMarker { token: remote.local().token, host: backup.host.clone() };
+        let marker =
+            EpochMarker { token: remote.local().token, host: backup.host.clone(), is_in_cluster: false };
         let epoch = primaries::unique_epoch(objects, last_epoch)?;
         primaries::claim(objects, last_epoch, epoch, &marker)?;
         target = require_complete(primaries::newest_manifest(objects, epoch, Some(target))?)?;

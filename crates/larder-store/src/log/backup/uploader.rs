@@ -4,6 +4,7 @@
 //! Each process that uploads claims its own epoch, and an entry whose upload had an unknown outcome is
 //! retried unchanged. An object name therefore never refers to two different contents.
 
+use super::claims;
 use super::deps::{BackupDeps, BackupRole, BackupStatus};
 use super::draft::{IndexSnapshot, ManifestDraft};
 use super::end_marks;
@@ -289,15 +290,35 @@ impl Uploader {
         // Check that this directory may continue the backup before writing the epoch marker, and not only
         // afterwards, so that a stale clone of a data directory cannot fence the original.
         self.connect()?;
-        let BackupContext { remote, backup, .. } = &*self.context.clone();
+        let next = self.claim_next_epoch()?;
+        let cached = Some(self.draft.manifest.clone());
+        self.adopt(primaries::newest_manifest(&self.context.remote.objects, next, cached)?, next)
+    }
+
+    /// Takes the backup back from the server that has replaced this one, if any. The next entry continues from
+    /// this directory's own manifest. The other server's objects are never deleted, because they may be the
+    /// only copy of its changes.
+    pub(super) fn reclaim(&mut self) -> Result<()> {
+        let Some((last_epoch, own)) = claims::plan_reclaim(&self.context.remote)? else { return Ok(()) };
+        if self.context.end_mark(own.end.position)? != Some(own.end) {
+            return Err(Error::conflict("cannot reclaim the backup: this data directory is an old copy"));
+        }
+        self.last_epoch = last_epoch;
+        let next = self.claim_next_epoch()?;
+        self.pending_entry = None;
+        self.left_to_prune = 0;
+        self.needs_full_manifest = true;
+        self.adopt(Some(own), next)
+    }
+
+    fn claim_next_epoch(&mut self) -> Result<u32> {
+        let BackupContext { remote, backup, .. } = &*self.context;
         let next = primaries::unique_epoch(&remote.objects, self.last_epoch)?;
-        let primary = EpochMarker { token: remote.local().token, host: backup.host.clone() };
+        let primary =
+            EpochMarker { token: remote.local().token, host: backup.host.clone(), is_in_cluster: false };
         primaries::claim(&remote.objects, self.last_epoch, next, &primary)?;
         self.last_epoch = next;
-        self.adopt(
-            primaries::newest_manifest(&remote.objects, next, Some(self.draft.manifest.clone()))?,
-            next,
-        )
+        Ok(next)
     }
 
     /// Adopts `newest` as the current manifest, provided that the local log extends it.
@@ -560,5 +581,5 @@ fn replaced_error(host: &str) -> Error {
     Error::conflict(format!(
         "another server, on {host}, has taken over the backup: this server no longer uploads"
     ))
-    .with_hint("stop one of them, or choose another prefix for this drive")
+    .with_hint("stop one of them; to continue with this one, run `larder backup reclaim`")
 }

@@ -8,7 +8,7 @@
 use super::encrypted::EncryptedObjects;
 use super::manifest::{self, BackupEntry, BackupManifest, EntryRange, entry_name};
 use larder_core::{Error, ErrorKind, Result, Timestamp};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// The maximum number of epochs that one claim tries. Each interrupted claim uses up one epoch.
 const MAX_CLAIM_ATTEMPTS: u32 = 1000;
@@ -20,6 +20,14 @@ pub(crate) struct EpochMarker {
     pub token: [u8; 16],
     /// The primary's host name, for messages.
     pub host: String,
+    /// True if the primary has a WAL tail.
+    #[serde(deserialize_with = "false_if_absent")]
+    pub is_in_cluster: bool,
+}
+
+/// Reads a flag at the end of an object. Objects from earlier releases end before it.
+fn false_if_absent<'de, D: Deserializer<'de>>(deserializer: D) -> std::result::Result<bool, D::Error> {
+    Ok(bool::deserialize(deserializer).unwrap_or(false))
 }
 
 /// Returns the primary of the given epoch, if any.
@@ -173,4 +181,16 @@ fn marker_name(epoch: u32) -> String {
 
 fn hint_name(epoch: u32) -> String {
     format!("newest/{epoch:08x}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marker_without_the_cluster_flag_can_be_read() {
+        let bytes = manifest::encode(&([7_u8; 16], "attic"));
+        let marker: EpochMarker = manifest::decode("marker", &bytes).expect("the marker is valid");
+        assert_eq!((marker.token, marker.host.as_str(), marker.is_in_cluster), ([7; 16], "attic", false));
+    }
 }

@@ -4,7 +4,7 @@ use super::fixture::*;
 use crate::log::fixture as log;
 use larder_core::Result;
 use larder_store::log::LogStore;
-use larder_store::log::backup::{BackupRole, RestoreMode};
+use larder_store::log::backup::{BackupRole, RestoreMode, current_primary};
 use larder_testkit::Random;
 use larder_testkit::objects::{Faults, Method};
 use parking_lot::{Condvar, Mutex};
@@ -207,6 +207,82 @@ fn fenced_primary_neither_offloads_nor_deletes() {
     assert!(backup(&replaced).flush().is_err(), "a restart does not reclaim the backup");
     old.objects.set_unreachable(true);
     assert_eq!(files(&replaced), local_files);
+    drive.extend(fill(&store, 100..101));
+    flush(&store);
+    assert_eq!(old.backed_up_files(), drive);
+}
+
+#[test]
+fn restore_can_see_whom_it_would_replace() {
+    let primary_seen_by = |machine: &Machine| {
+        current_primary(&machine.folder, &machine.deps, &machine.backup_deps()).expect("the backup is read")
+    };
+    let first = Machine::new();
+    let next = first.other_machine();
+    assert_eq!(primary_seen_by(&next), None);
+    flush(&first.open());
+    let names = first.objects.names("");
+    let primary = primary_seen_by(&next).expect("the backup has a primary");
+    assert_eq!((primary.last_upload, primary.is_in_cluster), (Some(first.now()), false));
+    assert_eq!(first.objects.names(""), names);
+
+    next.objects.set_hook(|_, name| {
+        if name.starts_with("file/") { Err(larder_core::Error::unavailable("cut off")) } else { Ok(()) }
+    });
+    assert!(next.try_restore(RestoreMode::TakeOver).is_err());
+    assert_eq!(primary_seen_by(&next), None, "resuming replaces nobody");
+}
+
+#[test]
+fn replaced_primary_reclaims_its_backup_even_if_interrupted() {
+    let mut random = Random::seeded();
+    for is_interrupted in [false, true] {
+        let real = Machine::without_retention();
+        let mut store = real.open();
+        let mut drive = fill(&store, 0..6);
+        assert!(offload(&store) > 0);
+        let trial = real.other_machine().restore();
+        let mut trial_files = drive.clone();
+        write_random_files(&trial, &mut trial_files, 6, &mut random);
+        offload(&trial);
+        drive.extend(fill(&store, 10..13));
+        assert!(backup(&store).flush().is_err());
+        if is_interrupted {
+            real.objects.set_hook(|method, name| match method {
+                Method::Put if name.starts_with("state/") => Err(larder_core::Error::unavailable("cut off")),
+                _ => Ok(()),
+            });
+            assert!(backup(&store).reclaim().is_err());
+            drop(store);
+            real.objects.clear_hook();
+            assert_eq!(real.backed_up_files(), trial_files);
+            store = real.open();
+        }
+        backup(&store).reclaim().expect("the backup is reclaimed");
+        fill(&trial, 20..21);
+        assert!(backup(&trial).flush().is_err());
+        real.expire(&store).expect("expired objects are deleted");
+        assert_eq!(real.backed_up_files(), drive);
+        assert_intact(&store, &drive);
+        assert!(try_files(&trial).is_ok(), "the other server can still read what it has offloaded");
+    }
+}
+
+#[test]
+fn backup_is_not_reclaimed_once_needed_objects_are_pruned() {
+    let mut random = Random::seeded();
+    let old = Machine::without_retention();
+    let replaced = old.open();
+    let mut drive = fill(&replaced, 0..6);
+    flush(&replaced);
+    let next = old.other_machine();
+    let store = next.restore();
+    write_random_files(&store, &mut drive, 20, &mut random);
+    flush(&store);
+    collect(&store);
+    assert!(next.expire(&store).expect("expired objects are deleted") > 0);
+    let error = backup(&replaced).reclaim().expect_err("objects are missing");
+    assert!(error.to_string().contains("has deleted data"), "{error}");
     drive.extend(fill(&store, 100..101));
     flush(&store);
     assert_eq!(old.backed_up_files(), drive);
