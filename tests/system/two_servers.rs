@@ -308,6 +308,22 @@ fn primary_restarts_after_a_database_rollback() {
 }
 
 #[test]
+fn acknowledged_writes_survive_the_sudden_loss_of_the_database() {
+    let Some(backends) = Backends::start() else { return };
+    let [first, second] = [0; 2].map(|_| backends.machine());
+    let primary = first.start_primary();
+    let standby = second.start_standby(&[]);
+    second.await_state("standby; the primary is");
+    first.put("file", b"acknowledged");
+    backends.database.sql("DELETE FROM larder_drives");
+    expect_state(&primary, "standby");
+    drop(primary);
+    expect_state(&standby, "ready");
+    assert_eq!(second.get("file"), b"acknowledged");
+    stop(standby);
+}
+
+#[test]
 fn a_standby_waits_for_its_database_and_its_bucket() {
     let Some(mut backends) = Backends::start() else { return };
     let machine = backends.machine();

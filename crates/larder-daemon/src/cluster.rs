@@ -34,7 +34,7 @@ const YIELD_TIME: Duration = Duration::from_secs(3);
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often commits that nobody is waiting for are written to the database.
 const TAIL_FLUSH_INTERVAL: Duration = Duration::from_secs(1);
-/// Timeout for the final backup after a signal. Clients are still served during this time.
+/// Timeout for a primary's final backup. After a signal, clients are still served during this time.
 const FINAL_BACKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time between closing the port and releasing the drive. No server responds to clients during this
 /// time.
@@ -171,18 +171,21 @@ async fn run_as_primary(
     };
     standby::report_state(instance_lock, &format!("primary (epoch {epoch})"));
     let store = daemon.handler.opened().store.clone();
-    tokio::select! {
-        () = daemon.wait_for_stop(signals) => {}
-        reason = replaced => return Ok(ExitReason::LostPrimary(reason)),
-        error = flush_tail_periodically(&store) => return Ok(ExitReason::LostPrimary(error.to_string())),
-    }
+    let exit_reason = tokio::select! {
+        () = daemon.wait_for_stop(signals) => ExitReason::Signal,
+        reason = replaced => ExitReason::LostPrimary(reason),
+        error = flush_tail_periodically(&store) => ExitReason::LostPrimary(error.to_string()),
+    };
     // Back up as much as possible now. Whatever is left has to be read from the database and backed up by the
-    // next primary before it can serve requests.
+    // next primary before it can serve requests, and is lost if the database has been lost. This is safe
+    // without the lease, because a newer primary's epoch marker stops the upload.
     let _ = timeout(FINAL_BACKUP_TIMEOUT, spawn_blocking(move || store.backup().map(LogBackup::flush))).await;
-    if let Ok(Err(error)) = timeout(CLOSE_TIMEOUT, daemon.shut_down()).await {
+    if matches!(exit_reason, ExitReason::Signal)
+        && let Ok(Err(error)) = timeout(CLOSE_TIMEOUT, daemon.shut_down()).await
+    {
         tracing::warn!(%error, "failed to close the store");
     }
-    Ok(ExitReason::Signal)
+    Ok(exit_reason)
 }
 
 /// Waits until this server is no longer the primary, and returns the reason.

@@ -27,6 +27,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const ERROR_BACKOFF: Duration = Duration::from_secs(1);
 /// How often the data directory catches up with the backup.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a standby waits after the database has lost the drive. The primary needs this time to notice the
+/// loss, and to upload the acknowledged writes that now exist only on its disk.
+const LOST_DATABASE_DELAY: Duration = Duration::from_secs(10);
 
 /// Everything that a server needs to run as a standby.
 pub struct StandbyPlan {
@@ -94,6 +97,8 @@ struct PrimaryWatch<'a> {
     deps: LogDeps,
     candidate: Candidate,
     has_seen_primary: bool,
+    /// When this standby first saw that the database no longer knows the primary.
+    database_lost_at: Option<Instant>,
     /// True while another server is the primary and the database confirms that the backup exists.
     should_follow: Arc<AtomicBool>,
     follower: Worker<Stop>,
@@ -116,7 +121,16 @@ impl<'a> PrimaryWatch<'a> {
         let enabled = should_follow.clone();
         let run = move |stop: &Stop| follow_backup(standby, &enabled, stop);
         let follower = Worker::spawn("larder-follow", &Arc::default(), run)?;
-        Ok(Self { plan, backup, deps, candidate, has_seen_primary: false, should_follow, follower })
+        Ok(Self {
+            plan,
+            backup,
+            deps,
+            candidate,
+            has_seen_primary: false,
+            database_lost_at: None,
+            should_follow,
+            follower,
+        })
     }
 
     fn step(&mut self) -> Result<Step> {
@@ -124,9 +138,16 @@ impl<'a> PrimaryWatch<'a> {
         self.should_follow.store(primary.has_backup && !primary.is_vacant, Ordering::Relaxed);
         if !primary.is_vacant {
             self.has_seen_primary = true;
+            self.database_lost_at = None;
             return Ok(Step::Following(primary.host));
         }
         if !self.has_seen_primary && Instant::now() < self.plan.earliest_takeover {
+            return Ok(Step::NoPrimary);
+        }
+        if self.has_seen_primary
+            && primary.host.is_empty()
+            && self.database_lost_at.get_or_insert_with(Instant::now).elapsed() < LOST_DATABASE_DELAY
+        {
             return Ok(Step::NoPrimary);
         }
         let url = &self.backup.record.url;

@@ -10,7 +10,7 @@ use larder_store::log::backup::{PendingRow, TailRow, TailStore};
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_postgres::Row;
@@ -107,6 +107,8 @@ struct LeaseState {
     takeover: Takeover,
     /// When the last successful renewal was sent, in nanoseconds of [`boot_time`].
     renewed_ns: AtomicU64,
+    /// True if a renewal has failed, and none has succeeded since.
+    is_unreachable: AtomicBool,
     /// A lower bound on the position at which the stored rows end.
     tail_end: AtomicI64,
     /// Why the term ended, once it has.
@@ -123,6 +125,7 @@ impl PrimaryLease {
         let lease = Arc::new(LeaseState {
             database: database.clone(),
             renewed_ns: (takeover.sent_at.as_nanos() as u64).into(),
+            is_unreachable: AtomicBool::new(false),
             tail_end: takeover.initial_end.into(),
             takeover,
             end_reason: std::sync::OnceLock::new(),
@@ -200,6 +203,10 @@ impl TailStore for PrimaryLease {
         self.lease.takeover.initial_end.cast_unsigned()
     }
 
+    fn is_available(&self) -> bool {
+        self.end_reason().is_none() && !self.lease.is_unreachable.load(Ordering::Relaxed)
+    }
+
     fn for_each_row(&self, position: u64, visit: &mut dyn FnMut(TailRow) -> Result<()>) -> Result<()> {
         let mut position = to_signed(position);
         loop {
@@ -271,7 +278,6 @@ impl TailStore for PrimaryLease {
 impl LeaseState {
     async fn renew_loop(self: Arc<Self>) -> Result<()> {
         let LeaseTimes { renew_interval, give_up_after, .. } = self.takeover.times;
-        let mut is_unreachable = false;
         while self.end_reason.get().is_none() {
             // Sleep in short intervals and check the lease's age each time, because the sleep timer stops
             // while the machine is suspended.
@@ -285,12 +291,9 @@ impl LeaseState {
                 Ok(rows) => {
                     self.require_primary(rows)?;
                     self.record_renewal(sent_at);
-                    if std::mem::take(&mut is_unreachable) {
-                        tracing::info!("lease renewal succeeded again");
-                    }
                 }
                 Err(error) if self.age() >= give_up_after => return Err(self.step_down(&error.to_string())),
-                Err(error) if !std::mem::replace(&mut is_unreachable, true) => {
+                Err(error) if !self.is_unreachable.swap(true, Ordering::Relaxed) => {
                     tracing::warn!(%error, "lease renewal failed")
                 }
                 Err(_) => {}
@@ -360,6 +363,9 @@ impl LeaseState {
 
     fn record_renewal(&self, sent_at: Duration) {
         self.renewed_ns.fetch_max(sent_at.as_nanos() as u64, Ordering::SeqCst);
+        if self.is_unreachable.swap(false, Ordering::Relaxed) {
+            tracing::info!("lease renewal succeeded again");
+        }
     }
 
     /// Returns the time since the last successful renewal was sent.

@@ -100,6 +100,11 @@ impl GroupCommit {
         state.failure.is_none() && state.durable >= position
     }
 
+    /// Returns the position up to which syncs have succeeded, even if a later one has failed.
+    pub(super) fn durable_end(&self) -> LogPosition {
+        self.state.lock().durable
+    }
+
     pub(super) fn stats(&self) -> SyncStats {
         self.state.lock().stats
     }

@@ -152,6 +152,11 @@ impl Appender {
         self.group_commit.is_durable(position)
     }
 
+    /// Returns the position up to which syncs have succeeded. Does not wait for a sync.
+    pub(crate) fn durable_end(&self) -> LogPosition {
+        self.group_commit.durable_end()
+    }
+
     /// Locks the end of the log.
     ///
     /// # Errors

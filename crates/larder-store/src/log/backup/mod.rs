@@ -131,7 +131,8 @@ impl LogBackup {
     }
 
     /// Uploads everything currently in the log, and any changed files from [`BackupSettings::files`]. Does
-    /// nothing if the store only reads from the backup.
+    /// nothing if the store only reads from the backup. While a WAL tail is unavailable, uploads only what the
+    /// tail has stored, which includes every acknowledged write.
     pub fn flush(&self) -> Result<()> {
         let end = self.context.engine.appender.end();
         while self.uploader.lock().upload_next(Urgency::Now)? && self.context.progress.lock().end < end {}

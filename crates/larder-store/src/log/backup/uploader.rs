@@ -110,6 +110,18 @@ impl BackupContext {
         self.bytes_since(uploaded_end)
     }
 
+    /// Returns true if the WAL tail is in use but unavailable. It may have been lost, so acknowledged writes are
+    /// then uploaded at once, and without any step that would wait for the tail.
+    fn is_tail_down(&self) -> bool {
+        self.engine.appender.committed_end().is_some()
+            && self.tail.as_ref().is_some_and(|tail| !tail.is_available())
+    }
+
+    /// Returns the position up to which the log can be uploaded.
+    fn uploadable_end(&self) -> LogPosition {
+        if self.is_tail_down() { self.engine.appender.durable_end() } else { self.engine.appender.end() }
+    }
+
     fn bytes_since(&self, start: LogPosition) -> u64 {
         let ranges = self.engine.segments.ranges(start..self.engine.appender.end());
         // Ignore a segment that cannot be read, because the uploader reports that error.
@@ -228,7 +240,7 @@ impl Uploader {
     fn try_upload_next(&mut self, urgency: Urgency) -> Result<bool> {
         let context = self.context.clone();
         let now = (context.backup.now)();
-        let log_end = context.engine.appender.end();
+        let log_end = context.uploadable_end();
         let mut progress = context.progress.lock();
         let uploaded_end = progress.end;
         let unsent_since =
@@ -250,7 +262,8 @@ impl Uploader {
         });
         let has_backlog = log_end.segment() > uploaded_end.segment()
             || context.tail.is_some() && context.unsent_bytes() >= TAIL_UPLOAD_THRESHOLD_BYTES;
-        let is_urgent = is_late || has_backlog || is_first_attempt || urgency == Urgency::Now;
+        let is_urgent =
+            is_late || has_backlog || is_first_attempt || context.is_tail_down() || urgency == Urgency::Now;
         let files = self.draft.changed_files(&context.remote, &context.backup.settings.files)?;
         let is_log_due = is_urgent && log_end > self.draft.manifest.end.position;
         let is_due = is_log_due || self.needs_full_manifest || !files.is_empty() || self.is_index_due(now);
@@ -384,7 +397,8 @@ impl Uploader {
 
     fn is_index_due(&self, now: Timestamp) -> bool {
         let engine = &self.context.engine;
-        if engine.check_complete().and_then(|()| engine.check_index()).is_err() {
+        if self.context.is_tail_down() || engine.check_complete().and_then(|()| engine.check_index()).is_err()
+        {
             return false;
         }
         let Some(index) = &self.draft.manifest.index else { return true };
@@ -406,7 +420,7 @@ impl Uploader {
     fn prepare_entry(&mut self, files: &[(String, Vec<u8>)], now: Timestamp) -> Result<()> {
         let context = self.context.clone();
         let BackupContext { engine, remote, .. } = &*context;
-        let unsent = engine.segments.ranges(self.draft.uploaded_end()..engine.appender.end())?;
+        let unsent = engine.segments.ranges(self.draft.uploaded_end()..context.uploadable_end())?;
         // When far behind, store a manifest after each segment, so that the segment can be offloaded and is
         // never uploaded twice.
         let limit = unsent.first().filter(|_| unsent.len() > 2);
@@ -419,8 +433,10 @@ impl Uploader {
                 Err(error) if error.kind().is_full() && !unsent.is_empty() => None,
                 taken => taken?,
             };
-        let position = limit.unwrap_or_else(|| engine.appender.end());
-        engine.appender.wait_durable(position)?;
+        let position = limit.unwrap_or_else(|| context.uploadable_end());
+        if position > engine.appender.durable_end() {
+            engine.appender.wait_durable(position)?;
+        }
         let end_mark =
             context.end_mark(position)?.ok_or_else(|| Error::corrupt("the end of the log is missing"))?;
         let current = &mut self.draft.manifest;
@@ -475,7 +491,9 @@ impl Uploader {
         self.pending_entry = None;
         self.context.update_status(current);
         self.context.confirm(BackupRole::Primary);
-        tail.as_ref().map_or(Ok(()), |tail| tail.trim(current.end.position.0))
+        tail.as_ref()
+            .filter(|tail| tail.is_available())
+            .map_or(Ok(()), |tail| tail.trim(current.end.position.0))
     }
 
     /// Starts a pruning round once a day, and runs the next batch of the current round.

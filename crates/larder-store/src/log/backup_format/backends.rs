@@ -55,6 +55,9 @@ pub trait TailStore: Send + Sync {
     /// [`TailStore::reset`] yet.
     fn initial_end(&self) -> u64;
 
+    /// Returns false while other calls are expected to block or fail. Does not block.
+    fn is_available(&self) -> bool;
+
     /// Calls `visit` for each row that ends after `position`, in order.
     fn for_each_row(&self, position: u64, visit: &mut dyn FnMut(TailRow) -> Result<()>) -> Result<()>;
 

@@ -19,6 +19,7 @@ struct Database {
     epoch: u32,
     tail_end: u64,
     rows: Vec<TailRow>,
+    is_down: bool,
 }
 
 /// The number of requests, to the database and object store combined, after which a primary is cut off.
@@ -45,6 +46,9 @@ impl MemoryTail {
     fn fenced<T>(&self, statement: impl FnOnce(&mut Database) -> T) -> Result<T> {
         self.budget.spend()?;
         let mut database = self.database.lock();
+        if database.is_down {
+            return Err(Error::unavailable("the database is down"));
+        }
         if database.epoch != self.epoch {
             return Err(Error::unavailable("there is another primary"));
         }
@@ -60,6 +64,11 @@ impl TailStore for MemoryTail {
 
     fn initial_end(&self) -> u64 {
         self.tail_end
+    }
+
+    fn is_available(&self) -> bool {
+        let database = self.database.lock();
+        !database.is_down && database.epoch == self.epoch
     }
 
     fn for_each_row(&self, position: u64, visit: &mut dyn FnMut(TailRow) -> Result<()>) -> Result<()> {
@@ -368,6 +377,24 @@ fn last_primary_keeps_its_writes_if_the_database_is_lost() {
     std::fs::write(machine.folder.join("superblock"), superblock).expect("the superblock is written");
     machine.reboot();
     assert_intact(&take_over(&machine, &Arc::default(), i64::MAX).expect("the primary starts"), &drive);
+}
+
+#[test]
+fn primary_uploads_acknowledged_writes_as_soon_as_the_database_is_down() {
+    // The writes fit in a delta, or span several segments.
+    for count in [1, 10] {
+        let machine = Machine::new();
+        let database = Arc::default();
+        let store = take_over(&machine, &database, i64::MAX).expect("the primary starts");
+        let drive = fill(&store, 0..count);
+        store.sync().expect("the files are stored");
+        database.lock().is_down = true;
+        fill(&store, 16..17);
+        assert!(store.sync().is_err());
+        backup(&store).tick().expect("the upload does not need the database");
+        let next = take_over(&machine.other_machine(), &Arc::default(), i64::MAX).expect("a primary starts");
+        assert_intact(&next, &drive);
+    }
 }
 
 #[test]
