@@ -48,6 +48,10 @@ fn service_adopts_a_trial_drive() {
 fn adoption_does_not_end_a_backup_in_a_directory() {
     run_script(
         r#"
+        # The real `runuser` is hidden, because /usr/sbin is replaced.
+        printf '#!/bin/sh\nshift 3\nexec setpriv --reuid 64002 --regid 64002 --clear-groups "$@"\n' \
+            > programs/runuser
+        chmod +x programs/runuser
         mkdir -p /etc/larder/usb
         larder up --no-mount --daemon --listen 127.0.0.1:0 --backup /etc/larder/usb
         larder status --json | sed -n 's/.*"pid": *\([0-9]*\).*/\1/p' > pid
@@ -56,6 +60,7 @@ fn adoption_does_not_end_a_backup_in_a_directory() {
         grep "chown -R larder: /etc/larder/usb" refused
 
         larder stop
+        rm pid
         chown -R larder: /etc/larder/usb
         larder up --service
         "#,
