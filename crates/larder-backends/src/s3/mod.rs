@@ -27,8 +27,8 @@ use tokio::runtime::{Handle, Runtime};
 
 /// How long a request may go without making progress.
 const DEFAULT_STALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// A GET that has no response after this fraction of the stall timeout (3 s) is repeated, because a new request
-/// usually reaches a healthier server. The wait doubles each time, so that a slow store still works.
+/// A GET that has no response after this fraction of the stall timeout (3 s) is repeated, because a new
+/// request usually reaches a healthier server. The wait doubles each time, so that a slow store still works.
 const FIRST_GET_TIMEOUT_DIVISOR: u32 = 5;
 /// How long a call keeps retrying without making progress.
 const DEFAULT_RETRY_TIME: Duration = Duration::from_secs(30);

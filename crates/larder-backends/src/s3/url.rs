@@ -21,8 +21,8 @@ pub struct S3Url {
     /// `None` for AWS.
     endpoint: Option<String>,
     region: Option<String>,
-    /// `virtual` puts the bucket's name in the host name, and `path` puts it in the path. By default, only AWS
-    /// gets virtual-host addressing, because other stores need wildcard DNS for it.
+    /// `virtual` puts the bucket's name in the host name, and `path` puts it in the path. By default, only
+    /// AWS gets virtual-host addressing, because other stores need wildcard DNS for it.
     addressing: Option<String>,
 }
 
@@ -117,8 +117,8 @@ impl FromStr for S3Url {
                 }
                 _ => {
                     return Err(invalid(
-                        "the only options are endpoint, region and addressing (virtual or path), and each may \
-                         appear once",
+                        "the only options are endpoint, region and addressing (virtual or path), and each \
+                         may appear once",
                     ));
                 }
             }

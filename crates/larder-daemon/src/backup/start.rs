@@ -120,8 +120,8 @@ pub fn restore(
     record.save(data)
 }
 
-/// Checks that a restore may take the backup away from the server that made it. The user always has to decide,
-/// because the backup does not show whether that server is gone or only idle.
+/// Checks that a restore may take the backup away from the server that made it. The user always has to
+/// decide, because the backup does not show whether that server is gone or only idle.
 fn check_takeover(
     data: &Path,
     deps: &LogDeps,
@@ -177,8 +177,8 @@ fn existing_key(
     }
 }
 
-/// Builds the backup record, except for its key. Settings that are not given keep their saved values. `is_new`
-/// is true if the location does not have to contain a backup yet.
+/// Builds the backup record, except for its key. Settings that are not given keep their saved values.
+/// `is_new` is true if the location does not have to contain a backup yet.
 fn record(
     url: String,
     data: &Path,

@@ -131,8 +131,8 @@ impl LogBackup {
     }
 
     /// Uploads everything currently in the log, and any changed files from [`BackupSettings::files`]. Does
-    /// nothing if the store only reads from the backup. While a WAL tail is unavailable, uploads only what the
-    /// tail has stored, which includes every acknowledged write.
+    /// nothing if the store only reads from the backup. While a WAL tail is unavailable, uploads only what
+    /// the tail has stored, which includes every acknowledged write.
     pub fn flush(&self) -> Result<()> {
         let end = self.context.engine.appender.end();
         while self.uploader.lock().upload_next(Urgency::Now)? && self.context.progress.lock().end < end {}
@@ -197,15 +197,16 @@ impl LogBackup {
         self.offloader.offload(u64::MAX)
     }
 
-    /// Returns true if offloading is off, but some data is still only in the backup, as it is after a restore.
+    /// Returns true if offloading is off, but some data is still only in the backup, as it is after a
+    /// restore.
     pub fn needs_fetch_back(&self) -> bool {
         !self.context.backup.settings.offloads
             && self.has_offloaded()
             && self.context.role() != BackupRole::Detached
     }
 
-    /// Fetches all data that is only in the backup, if [`LogBackup::needs_fetch_back`]. Uploads can continue in
-    /// the meantime.
+    /// Fetches all data that is only in the backup, if [`LogBackup::needs_fetch_back`]. Uploads can continue
+    /// in the meantime.
     ///
     /// # Errors
     /// `NoSpace` if the drive does not fit on the disk.

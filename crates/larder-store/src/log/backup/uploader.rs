@@ -110,8 +110,8 @@ impl BackupContext {
         self.bytes_since(uploaded_end)
     }
 
-    /// Returns true if the WAL tail is in use but unavailable. It may have been lost, so acknowledged writes are
-    /// then uploaded at once, and without any step that would wait for the tail.
+    /// Returns true if the WAL tail is in use but unavailable. It may have been lost, so acknowledged writes
+    /// are then uploaded at once, and without any step that would wait for the tail.
     fn is_tail_down(&self) -> bool {
         self.engine.appender.committed_end().is_some()
             && self.tail.as_ref().is_some_and(|tail| !tail.is_available())
@@ -308,9 +308,9 @@ impl Uploader {
         self.adopt(primaries::newest_manifest(&self.context.remote.objects, next, cached)?, next)
     }
 
-    /// Takes the backup back from the server that has replaced this one, if any. The next entry continues from
-    /// this directory's own manifest. The other server's objects are never deleted, because they may be the
-    /// only copy of its changes.
+    /// Takes the backup back from the server that has replaced this one, if any. The next entry continues
+    /// from this directory's own manifest. The other server's objects are never deleted, because they may be
+    /// the only copy of its changes.
     pub(super) fn reclaim(&mut self) -> Result<()> {
         let Some((last_epoch, own)) = claims::plan_reclaim(&self.context.remote)? else { return Ok(()) };
         if self.context.end_mark(own.end.position)? != Some(own.end) {
