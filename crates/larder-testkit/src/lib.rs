@@ -7,6 +7,7 @@
 //!   and [`faulty`] injects errors into a store or catalog.
 //! - Real services: [`bucket`] runs an S3 store, and [`postgres`] runs PostgreSQL. Call [`skip`] if a
 //!   prerequisite is missing.
+//! - Conformance: [`backup_loss`] checks that a backup in any object store survives the loss of each object.
 //! - Helpers: [`load`] has time limits that tolerate a busy machine, [`log`] captures log output,
 //!   [`free_port`] reserves a port, and [`million`] fills a very large folder.
 //!
@@ -23,6 +24,7 @@
 //! fuzz_text(&["127.0.0.1:80", "[::1]:443"], |text| text.parse::<std::net::SocketAddr>());
 //! ```
 
+pub mod backup_loss;
 pub mod bucket;
 pub mod faulty;
 mod fuzz;

@@ -340,6 +340,12 @@ impl LogStore {
         Ok(!self.engine.keys(&[slot::QUARANTINED], None, 1)?.is_empty())
     }
 
+    /// Returns the quarantined chunks.
+    pub fn quarantined(&self) -> Result<Vec<ChunkId>> {
+        let keys = self.engine.keys(&[slot::QUARANTINED], None, usize::MAX)?;
+        keys.iter().map(|key| slot::parse_chunk_key(key)).collect()
+    }
+
     /// Returns statistics of the store. Reads the whole index.
     pub fn stats(&self) -> Result<StoreStats> {
         stats::stats(&self.engine)
@@ -403,7 +409,13 @@ impl Drop for LogStore {
 impl ChunkStore for LogStore {
     fn get(&self, id: &ChunkId) -> Result<Bytes> {
         self.backup.iter().try_for_each(|backup| backup.wait_for_chunk(id))?;
-        self.engine.get_chunk(id)
+        let body = self.engine.get_chunk(id);
+        if let (Err(error), Some(backup)) = (&body, &self.backup)
+            && error.kind() == ErrorKind::Corrupt
+        {
+            backup.quarantine_lost_with(id);
+        }
+        body
     }
 
     fn try_get(&self, id: &ChunkId) -> Option<Bytes> {

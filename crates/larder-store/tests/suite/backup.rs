@@ -4,6 +4,7 @@ mod costs;
 mod damage;
 mod fixture;
 mod histories;
+mod loss;
 mod power_cut;
 mod primaries;
 mod protocol;

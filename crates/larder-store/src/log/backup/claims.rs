@@ -34,14 +34,16 @@ pub fn current_primary(folder: &Path, deps: &LogDeps, backup: &BackupDeps) -> Re
     if has_drive(&disk) && !local.is_partial {
         return Ok(None);
     }
-    let last = primaries::last_primary(&remote.objects, 0)?;
-    let Some((epoch, marker)) = last.filter(|(_, marker)| marker.token != local.token) else {
-        return Ok(None);
+    let Some((epoch, marker)) = primaries::last_primary(&remote.objects, 0)? else { return Ok(None) };
+    let (host, is_in_cluster) = match marker {
+        Some(marker) if marker.token == local.token => return Ok(None),
+        Some(marker) => (marker.host, marker.is_in_cluster),
+        None => ("an unknown host".to_owned(), false),
     };
     // The restore itself reports a manifest that cannot be read.
     let newest = primaries::newest_manifest(&remote.objects, epoch, None).ok().flatten();
     let last_upload = newest.map(|newest| newest.time);
-    Ok(Some(CurrentPrimary { host: marker.host, last_upload, is_in_cluster: marker.is_in_cluster }))
+    Ok(Some(CurrentPrimary { host, last_upload, is_in_cluster }))
 }
 
 /// Returns the backup's latest epoch, and the manifest from which this data directory can continue after
@@ -54,6 +56,7 @@ pub(super) fn plan_reclaim(remote: &RemoteLog) -> Result<Option<(u32, BackupMani
     let local = remote.local();
     let own_epoch = local.manifest.entries.epoch;
     let Some((last_epoch, marker)) = primaries::last_primary(objects, own_epoch)? else { return Ok(None) };
+    let marker = marker.ok_or_else(|| primaries::lost_error(&[primaries::marker_name(last_epoch)]))?;
     let Some(newest) = primaries::newest_manifest(objects, last_epoch, None)? else { return Ok(None) };
     // After an interrupted reclaim, the last marker is ours but the newest manifest is not.
     let author = primaries::primary(objects, newest.entries.epoch)?;

@@ -6,6 +6,7 @@ use crate::log::disk::Disk;
 use crate::log::format::superblock::Version;
 use crate::log::settings::LogDeps;
 use larder_core::{DAY_NS, Result, SECOND_NS, Timestamp};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The location of a backup, and the dependencies that the application provides for it.
@@ -22,6 +23,15 @@ pub struct BackupDeps {
     pub now: Arc<dyn Fn() -> Timestamp + Send + Sync>,
     /// The user-configurable settings.
     pub settings: BackupSettings,
+}
+
+/// The current time according to a clock that is protected against jumps.
+#[derive(Clone, Copy, Debug)]
+pub struct TrustedTime {
+    /// The time that has certainly been reached. Restore points expire by this time.
+    pub earliest: Timestamp,
+    /// The latest time that it may be. Retention periods start at this time.
+    pub latest: Timestamp,
 }
 
 /// The settings of a backup.
@@ -53,6 +63,17 @@ impl Default for BackupSettings {
             files: Vec::new(),
         }
     }
+}
+
+/// The data that may be given up in order to end a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AcceptedLoss {
+    /// No data may be lost.
+    Nothing,
+    /// The data in objects that are missing or damaged.
+    LostObjects,
+    /// All offloaded data. The object store is not contacted.
+    AllOffloaded,
 }
 
 /// A data directory's role with respect to its backup.
@@ -88,7 +109,7 @@ pub struct BackupStatus {
     pub unsent_bytes: u64,
     /// The total size of the objects that the newest backup manifest references.
     pub current_bytes: u64,
-    /// The total size of the objects needed only by earlier restore points, excluding their manifests.
+    /// The total size of the objects needed only by earlier restore points, including their manifests.
     pub retained_bytes: u64,
     /// Bytes that the log occupies on the disk.
     pub local_bytes: u64,
@@ -96,6 +117,10 @@ pub struct BackupStatus {
     pub oldest_restore_point: Option<Timestamp>,
     /// The error from the last upload attempt, if it failed.
     pub error: Option<String>,
+    /// The objects that were found missing or damaged, and have not been repaired.
+    pub lost_objects: BTreeSet<String>,
+    /// True if some chunks are quarantined, because neither the disk nor the backup has them intact.
+    pub has_lost_chunks: bool,
     /// Request counters since startup.
     pub traffic: TrafficStats,
     /// The number of bytes freed by offloading since startup.

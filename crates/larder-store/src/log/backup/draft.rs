@@ -40,6 +40,8 @@ pub(super) struct ManifestDraft {
     file_count: u32,
     /// Index files that were uploaded by a failed attempt and do not need to be uploaded again.
     uploaded_index_files: Vec<BackedUpFile>,
+    /// The names of the segment parts that a failed attempt has stored.
+    uploaded_parts: Mutex<BTreeSet<String>>,
 }
 
 /// The index at a checkpoint.
@@ -109,10 +111,14 @@ impl ManifestDraft {
             let epoch = self.epoch;
             let ranges: Vec<_> = split(range, MAX_PART_BYTES).collect();
             let parts = in_parallel(&ranges, |part| {
-                let bytes = self.log_bytes(segments, number, part)?;
-                remote.objects.put(&manifest::part_name(epoch, number, part), &bytes)?;
+                let name = manifest::part_name(epoch, number, part);
+                if !self.uploaded_parts.lock().contains(&name) {
+                    remote.objects.put(&name, &self.log_bytes(segments, number, part)?)?;
+                    self.uploaded_parts.lock().insert(name);
+                }
                 Ok(SegmentPart { epoch, end: part.end })
             })?;
+            self.uploaded_parts.get_mut().clear();
             self.manifest.segments.entry(number).or_default().parts.extend(parts);
         }
         let earlier = self.manifest.segments.range_mut(..end.segment());

@@ -7,7 +7,7 @@ use super::deps::BackupDeps;
 use super::end_marks;
 use super::restore::{self, has_drive, require_complete};
 use crate::log::backup_format::manifest::BackupManifest;
-use crate::log::backup_format::primaries::{self, EpochMarker};
+use crate::log::backup_format::primaries::{self, EpochMarker, Newest};
 use crate::log::backup_format::{RemoteLog, TailStore, row_name};
 use crate::log::disk::Disk;
 use crate::log::format::position::LogPosition;
@@ -54,7 +54,8 @@ impl Standby {
         let _lock = self.disk.lock_root()?;
         let remote = self.backup.remote_log(&self.disk, &self.deps)?;
         let last = primaries::last_primary(&remote.objects, self.known_epoch())?;
-        let Some((last, _)) = last.filter(|(_, primary)| !is_this_directory(&remote, primary)) else {
+        let Some((last, _)) = last.filter(|(_, primary)| !is_this_directory(&remote, primary.as_ref()))
+        else {
             return Ok(());
         };
         let newest = primaries::newest_manifest(&remote.objects, last, self.synced_to.clone())?;
@@ -91,11 +92,11 @@ pub(super) fn prepare_failover(
     if last_epoch >= tail.epoch() {
         return Err(Error::unavailable("a newer primary has taken over the drive"));
     }
-    let previous = primaries::newest_manifest(objects, last_epoch, None)?;
+    let Newest { manifest: previous, lost, .. } = primaries::find_newest(objects, last_epoch, None, 1)?;
     if previous.is_none() && tail.initial_end() > 0 {
         return Err(restore::gap_error());
     }
-    let was_primary = last_primary.is_some_and(|(_, marker)| is_this_directory(remote, &marker));
+    let was_primary = last_primary.is_some_and(|(_, marker)| is_this_directory(remote, marker.as_ref()));
     let keeps_local_data = match &previous {
         Some(previous) if was_primary && remote.local().has_tail => {
             // An initial end of 0 means that the database may have been lost, in which case it cannot have
@@ -105,6 +106,11 @@ pub(super) fn prepare_failover(
         Some(_) => was_primary,
         None => true,
     };
+    // Only the last primary's disk has the changes that lost entries contained.
+    let can_repair = was_primary && keeps_local_data;
+    if !lost.is_empty() && !can_repair {
+        return Err(primaries::lost_error(&lost).with_hint("start the server that was primary last"));
+    }
     // Update the directory before writing the epoch marker. If the update came second and failed, the marker
     // would make a stale directory look like the last primary's, and would fence a server that has continued
     // the backup without the database.
@@ -116,7 +122,11 @@ pub(super) fn prepare_failover(
     let marker = EpochMarker { token: remote.local().token, host: backup.host.clone(), is_in_cluster: true };
     primaries::claim(objects, last_epoch, tail.epoch(), &marker)?;
     let entries = previous.as_ref().map(|previous| previous.entries);
-    let newest = primaries::newest_manifest(objects, tail.epoch(), previous)?;
+    let newest = if can_repair {
+        primaries::find_newest(objects, tail.epoch(), previous, 0)?.manifest
+    } else {
+        primaries::newest_manifest(objects, tail.epoch(), previous)?
+    };
     if keeps_local_data && (entries.is_some() || newest.is_none()) {
         return Ok(newest);
     }
@@ -141,9 +151,11 @@ fn replace_local_data(
 }
 
 /// Returns true if `primary` is this directory and the directory contains a complete store.
-fn is_this_directory(remote: &RemoteLog, primary: &EpochMarker) -> bool {
+fn is_this_directory(remote: &RemoteLog, primary: Option<&EpochMarker>) -> bool {
     let local = remote.local();
-    primary.token == local.token && !local.is_partial && remote.disk.path(superblock::FILE_NAME).exists()
+    primary.is_some_and(|primary| primary.token == local.token)
+        && !local.is_partial
+        && remote.disk.path(superblock::FILE_NAME).exists()
 }
 
 /// Returns true if the disk cannot have lost any writes. After a power loss the WAL tail may be ahead of the

@@ -4,8 +4,9 @@
 //! Offloading punches a hole in a segment. A read that finds a hole or damaged data fetches the bytes from
 //! the backup and writes them back, so offloading, repair and lazy restore all share one mechanism.
 //!
-//! Two invariants protect the data. Bytes are offloaded only after a durable backup manifest lists them, and
-//! an object is deleted only after a durable backup manifest has listed it as pending deletion.
+//! Two invariants protect the data. Bytes are offloaded only after a durable backup manifest lists them and
+//! their objects have just been seen in the store, and an object is deleted only after a durable backup
+//! manifest has listed it as pending deletion.
 //!
 //! See `docs/design/backup.md` and `docs/decisions/0600-backup-without-listing.md`.
 
@@ -22,26 +23,28 @@ mod verify;
 
 pub use super::backup_format::{ObjectStore, PendingRow, TailRow, TailStore, TrafficStats};
 pub use claims::{CurrentPrimary, current_primary};
-pub use deps::{BackupDeps, BackupRole, BackupSettings, BackupStatus};
+pub use deps::{AcceptedLoss, BackupDeps, BackupRole, BackupSettings, BackupStatus, TrustedTime};
 pub use failover::Standby;
-pub use restore::{RestoreMode, RestoreReport, restore};
+pub use restore::{RestoreMode, RestoreReport, restore, salvage};
 pub use verify::VerifyReport;
 
-use super::backup_format::local;
+use super::backup_format::{CheckDepth, local, primaries};
 use super::disk::Disk;
 use super::engine::Engine;
 use super::format::superblock::Version;
 use super::maintenance::access::Throttle;
 use super::settings::{LogDeps, LogSettings};
+use super::slot;
 use crate::chunks::{FetchCallback, check_fits};
 use fetcher::Fetcher;
-use larder_core::{ChunkId, Error, Result};
+use larder_core::{ChunkId, DAY_NS, Error, Result, Timestamp};
 use offloader::Offloader;
 use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use uploader::{BackupContext, Uploader, Urgency};
+use uploader::{BackupContext, Uploader, Urgency, has_elapsed};
+use verify::Check;
 
 /// The number of chunk bytes written between two checks of free space. With a WAL tail, each check also
 /// replicates the bytes written so far, so a small commit never has to wait for more than this many bytes per
@@ -50,6 +53,10 @@ const SPACE_CHECK_INTERVAL_BYTES: u64 = 2 << 20;
 /// Once the WAL tail is this long, chunk writes wait for the backup. This bounds the size of the database and
 /// the duration of a failover.
 const MAX_TAIL_BYTES: u64 = 1 << 30;
+/// The time between two automatic checks of all objects.
+const CHECK_INTERVAL_NS: i64 = 7 * DAY_NS;
+/// The number of segments that an automatic check covers between two uploads.
+const SEGMENTS_PER_TICK: usize = 8;
 
 /// The backup of an open store. All calls block.
 ///
@@ -63,6 +70,17 @@ pub struct LogBackup {
     fetcher: Arc<Fetcher>,
     /// Bytes of chunks that may be written before the next check.
     bytes_until_check: AtomicU64,
+    automatic_check: Mutex<AutomaticCheck>,
+    /// Held while a failed read quarantines chunks, so that concurrent readers do not repeat the work.
+    quarantine_lock: Mutex<()>,
+}
+
+/// The state of the check that runs weekly, and after a loss.
+enum AutomaticCheck {
+    /// The time of the last check has not been read from the object store yet.
+    Unknown,
+    DoneAt(Timestamp),
+    Running(Check),
 }
 
 /// Returns true if the data directory `folder` is attached to a backup. It can then only be opened with that
@@ -111,13 +129,22 @@ pub(super) fn open(
             offloader,
             fetcher,
             bytes_until_check: AtomicU64::new(0),
+            automatic_check: Mutex::new(AutomaticCheck::Unknown),
+            quarantine_lock: Mutex::default(),
         },
     ))
 }
 
 impl LogBackup {
-    /// Runs any work that is due: uploading, offloading, and a daily pruning of expired objects. The caller
-    /// drives the schedule and should call this every second. Returns early if the thread's work is canceled.
+    /// Makes restore points expire by `clock` instead of the wall clock. This is not part of [`BackupDeps`],
+    /// because the clock keeps its state in the store. Only the first call has an effect.
+    pub fn set_trusted_clock(&self, clock: impl Fn() -> TrustedTime + Send + Sync + 'static) {
+        self.context.trusted_clock.get_or_init(|| Box::new(clock));
+    }
+
+    /// Runs any work that is due: uploading, offloading, a weekly check of all objects, and a daily pruning of
+    /// expired objects. The caller drives the schedule and should call this every second. Returns early if
+    /// the thread's work is canceled.
     pub fn tick(&self) -> Result<()> {
         loop {
             let sent = self.uploader.lock().upload_next(Urgency::WhenDue);
@@ -127,7 +154,48 @@ impl LogBackup {
                 break;
             }
         }
-        self.uploader.lock().prune_if_due()
+        let checked = self.check_if_due();
+        self.uploader.lock().prune_if_due().and(checked)
+    }
+
+    /// Starts a quick check of all objects if one is due, and advances the running check.
+    fn check_if_due(&self) -> Result<()> {
+        let context = &self.context;
+        let now = (context.backup.now)();
+        let is_primary = context.role() == BackupRole::Primary;
+        let is_wanted = context.progress.lock().is_check_wanted;
+        let mut state = self.automatic_check.lock();
+        if is_primary && matches!(*state, AutomaticCheck::Unknown) {
+            *state = AutomaticCheck::DoneAt(verify::last_check(context)?.unwrap_or_default());
+        }
+        let is_due = match *state {
+            AutomaticCheck::Unknown => is_wanted,
+            AutomaticCheck::DoneAt(time) => {
+                is_wanted || is_primary && has_elapsed(time, CHECK_INTERVAL_NS, now)
+            }
+            AutomaticCheck::Running(_) => false,
+        };
+        if is_due {
+            *state = AutomaticCheck::Running(Check::begin(context, &self.uploader, CheckDepth::Quick)?);
+        }
+        let AutomaticCheck::Running(check) = &mut *state else { return Ok(()) };
+        for _ in 0..SEGMENTS_PER_TICK {
+            if check.step(context, &self.offloader)?.is_none() {
+                let VerifyReport { damaged, repaired, .. } = check.finish(context, &self.uploader)?;
+                if repaired > 0 || !damaged.is_empty() {
+                    tracing::warn!(repaired, damaged = damaged.len(), "the backup has lost objects");
+                }
+                *state = AutomaticCheck::DoneAt(now);
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks and repairs the backup if a loss has just been noticed. Returns true if it did.
+    fn repair_if_wanted(&self) -> Result<bool> {
+        let is_wanted = self.context.progress.lock().is_check_wanted;
+        if is_wanted { self.verify_quickly(&mut |_| ()).map(|_| true) } else { Ok(false) }
     }
 
     /// Uploads everything currently in the log, and any changed files from [`BackupSettings::files`]. Does
@@ -136,7 +204,7 @@ impl LogBackup {
     pub fn flush(&self) -> Result<()> {
         let end = self.context.engine.appender.end();
         while self.uploader.lock().upload_next(Urgency::Now)? && self.context.progress.lock().end < end {}
-        Ok(())
+        self.repair_if_wanted().map(drop)
     }
 
     /// Takes the backup back from a server that was restored from it, and uploads everything. That server's
@@ -159,7 +227,10 @@ impl LogBackup {
         let remote = &self.context.remote;
         let progress = self.context.progress.lock().clone();
         let now = (self.context.backup.now)();
+        let engine = &self.context.engine;
         BackupStatus {
+            has_lost_chunks: engine.has_quarantined.load(Ordering::Acquire)
+                && engine.keys(&[slot::QUARANTINED], None, 1).is_ok_and(|keys| !keys.is_empty()),
             lag_ns: progress.unsent_since.map_or(0, |since| now.0.saturating_sub(since.0).max(0)),
             unsent_bytes: self.context.unsent_bytes(),
             local_bytes: self.offloader.occupied_bytes(),
@@ -174,7 +245,32 @@ impl LogBackup {
     /// Reads and verifies every object that the backup needs. A damaged object is uploaded again if its
     /// content is still on disk. Otherwise its chunks are quarantined, as in a scrub.
     pub fn verify(&self, throttle: Throttle<'_>) -> Result<VerifyReport> {
-        verify::verify(&self.context, &self.uploader, &self.offloader, throttle)
+        self.check(CheckDepth::Full, throttle)
+    }
+
+    /// Like [`LogBackup::verify`], but reads only the end of each object. This finds missing and truncated
+    /// objects, but not damage in the middle of one.
+    pub fn verify_quickly(&self, throttle: Throttle<'_>) -> Result<VerifyReport> {
+        self.check(CheckDepth::Quick, throttle)
+    }
+
+    fn check(&self, depth: CheckDepth, throttle: Throttle<'_>) -> Result<VerifyReport> {
+        let context = &self.context;
+        if !matches!(context.role(), BackupRole::Replaced { .. }) {
+            self.uploader.lock().upload_next(Urgency::Now)?;
+        }
+        let mut check = Check::begin(context, &self.uploader, depth)?;
+        let mut run = || {
+            while let Some(bytes) = check.step(context, &self.offloader)? {
+                throttle(bytes);
+            }
+            check.finish(context, &self.uploader)
+        };
+        // Leave unfinished repairs to the automatic check.
+        run().inspect_err(|_| {
+            let mut progress = context.progress.lock();
+            progress.is_check_wanted |= !progress.status.lost_objects.is_empty();
+        })
     }
 
     /// Deletes the objects that have been pending deletion for at least [`BackupSettings::retention_ns`], and
@@ -194,7 +290,8 @@ impl LogBackup {
             return Err(Error::invalid("offloading is off for this backup")
                 .with_hint("to turn it on, start the server with --backup-local-size SIZE"));
         }
-        self.offloader.offload(u64::MAX)
+        let freed = self.offloader.offload(u64::MAX)?;
+        Ok(freed + if self.repair_if_wanted()? { self.offloader.offload(u64::MAX)? } else { 0 })
     }
 
     /// Returns true if offloading is off, but some data is still only in the backup, as it is after a
@@ -209,12 +306,17 @@ impl LogBackup {
     /// in the meantime.
     ///
     /// # Errors
-    /// `NoSpace` if the drive does not fit on the disk.
+    /// `NoSpace` if the drive does not fit on the disk; `Corrupt` if the backup has lost some of the data,
+    /// after fetching the rest.
     pub fn fetch_back(&self) -> Result<()> {
         if !self.needs_fetch_back() {
             return Ok(());
         }
-        verify::fetch_all(&self.context, &mut |_| ())?;
+        let lost = verify::fetch_all(&self.context, &mut |_| ())?;
+        if !lost.is_empty() {
+            self.context.report_loss(&lost);
+            return Err(primaries::lost_error(&lost));
+        }
         // Saving the state during or after `detach` would attach the store to its backup again.
         let _uploader = self.uploader.lock();
         if self.needs_fetch_back() {
@@ -227,20 +329,44 @@ impl LogBackup {
     /// unchanged.
     ///
     /// # Errors
-    /// `NoSpace` if the drive does not fit on the disk; `Unsupported` for a store with a WAL tail. After an
-    /// error, the backup continues.
+    /// `NoSpace` if the drive does not fit on the disk; `Corrupt` if the backup has lost offloaded data;
+    /// `Unsupported` for a store with a WAL tail. After an error, the backup continues.
     pub fn detach(&self, throttle: Throttle<'_>) -> Result<()> {
+        self.detach_with(AcceptedLoss::Nothing, throttle).map(drop)
+    }
+
+    /// Like [`LogBackup::detach`], but may give up offloaded data. Returns the names of the objects that were
+    /// given up, whose chunks are quarantined.
+    pub fn detach_with(&self, loss: AcceptedLoss, throttle: Throttle<'_>) -> Result<Vec<String>> {
         if self.context.tail.is_some() {
             return Err(Error::unsupported("a drive in a cluster cannot be detached from its backup"));
         }
         let _pause = self.offloader.pause();
-        verify::fetch_all(&self.context, throttle)?;
+        let is_abandoned = &self.context.remote.objects.is_abandoned;
+        // The uploader must not see an abandoned store, because it would take it for an emptied one.
+        let uploader = (loss == AcceptedLoss::AllOffloaded).then(|| self.uploader.lock());
+        is_abandoned.store(uploader.is_some(), Ordering::Relaxed);
+        let lost = verify::fetch_all(&self.context, throttle);
+        is_abandoned.store(false, Ordering::Relaxed);
+        drop(uploader);
+        let lost = lost?;
+        if !lost.is_empty() && loss == AcceptedLoss::Nothing {
+            self.context.report_loss(&lost);
+            let hint = "upload the damaged files again, or pass --force to stop without them";
+            return Err(primaries::lost_error(&lost).with_hint(hint));
+        }
+        // Holes may remain, and recovery would take one after the checkpoint for the end of the log. The first
+        // checkpoint may only complete an earlier one that had failed.
+        if self.has_offloaded() {
+            self.context.engine.checkpoint()?;
+            self.context.engine.checkpoint()?;
+        }
         let mut uploader = self.uploader.lock();
         // This order ensures that after a crash the store is still attached to its backup.
         self.context.engine.change_format(|_| Version::Three)?;
         uploader.detach();
         self.context.remote.disk.remove(local::FILE_NAME)?;
-        self.context.remote.disk.sync_folder("")
+        self.context.remote.disk.sync_folder("").map(|()| lost)
     }
 
     /// Returns the drive's remaining capacity in bytes, or `None` if it is limited only by the disk.
@@ -320,6 +446,15 @@ impl LogBackup {
     pub(super) fn prefetch(&self, ids: &[ChunkId]) {
         if self.has_offloaded() {
             self.fetcher.prefetch(ids);
+        }
+    }
+
+    /// Handles a read of chunk `id` that failed with `Corrupt`. If the backup has lost an object, its chunks
+    /// are quarantined before the reader sees the error, so that uploading the file again stores them.
+    pub(super) fn quarantine_lost_with(&self, id: &ChunkId) {
+        let _guard = self.quarantine_lock.lock();
+        if let Err(error) = verify::quarantine_lost_with(&self.context, id) {
+            tracing::warn!(%error, chunk = %id, "lost chunks not quarantined");
         }
     }
 

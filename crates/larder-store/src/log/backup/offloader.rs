@@ -6,7 +6,8 @@
 
 use super::draft::large_payloads;
 use super::uploader::BackupContext;
-use larder_core::{Error, ErrorKind, Result, existing};
+use crate::log::backup_format::{CheckDepth, in_parallel};
+use larder_core::{Error, ErrorKind, Result, existing, stop};
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -157,6 +158,7 @@ impl Offloader {
                 if freed >= bytes
                     || meta_bytes == Some(0)
                     || meta_bytes.is_some() && total_meta_bytes <= total / 2
+                    || !self.is_in_backup(*number)?
                 {
                     continue;
                 }
@@ -173,6 +175,28 @@ impl Offloader {
         }
         engine.reserve.replenish();
         Ok(freed)
+    }
+
+    /// Returns true if the object store has all objects of segment `number` right now. After a loss, returns
+    /// false for every segment until the backup is being checked, because the manifests may be gone too.
+    fn is_in_backup(&self, number: u32) -> Result<bool> {
+        let BackupContext { remote, progress, .. } = &*self.context;
+        let local = remote.local();
+        let Some(segment) = local.manifest.segments.get(&number) else { return Ok(false) };
+        let objects: Vec<_> = segment.objects(number).collect();
+        let known = progress.lock();
+        if known.is_check_wanted || objects.iter().any(|(name, _)| known.status.lost_objects.contains(name)) {
+            return Ok(false);
+        }
+        drop(known);
+        let lost = in_parallel(&objects, |(name, len)| {
+            Ok(remote.objects.check(name, *len, CheckDepth::Quick)?.map(|_| name.clone()))
+        });
+        // Keep other writers from waiting for the same timeout.
+        let lost = lost.inspect_err(|_| progress.lock().is_unreachable |= stop::check().is_ok())?;
+        let lost: Vec<String> = lost.into_iter().flatten().collect();
+        self.context.report_loss(&lost);
+        Ok(lost.is_empty())
     }
 
     /// Marks segment `number` as offloaded if its disk usage suggests so. Rescanning every segment after a

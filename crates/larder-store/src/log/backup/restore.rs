@@ -9,19 +9,22 @@ use super::end_marks;
 use crate::log::backup_format::manifest::{
     self, BackedUpFile, BackedUpIndex, BackedUpSegment, BackupEntry, BackupManifest,
 };
-use crate::log::backup_format::primaries::{self, EpochMarker};
-use crate::log::backup_format::{RemoteLog, TailStore, in_parallel, row_name};
+use crate::log::backup_format::primaries::{self, EpochMarker, MAX_DELTAS};
+use crate::log::backup_format::{RemoteLog, TailStore, finish_salvage, in_parallel, row_name};
 use crate::log::codec::Codec;
-use crate::log::disk::Disk;
+use crate::log::disk::{Disk, DiskFile};
 use crate::log::format::position::LogPosition;
+use crate::log::format::record::{Format, Header, RecordKind};
 use crate::log::format::superblock::{self, DecodedSuperblock, IndexState, Superblock, Version};
 use crate::log::index::{self, content_checksum};
 use crate::log::recover::{boot_hash, check_key};
 use crate::log::segments;
 use crate::log::settings::LogDeps;
-use larder_core::{Error, Result, Timestamp, existing};
-use std::collections::BTreeMap;
+use larder_core::{ChunkId, Error, ErrorKind, Result, Timestamp, existing};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::IoSlice;
+use std::ops::Range;
 use std::path::Path;
 
 /// How a restored drive relates to its backup.
@@ -37,12 +40,38 @@ pub enum RestoreMode {
 }
 
 /// The result of [`restore`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreReport {
     /// The time of the restore point that was used.
     pub as_of: Timestamp,
     /// The number of bytes that were fetched.
     pub received_bytes: u64,
+    /// The missing or damaged objects that [`salvage`] has done without.
+    pub lost: Vec<String>,
+    /// True if the backup has lost a part of the index, which is therefore rebuilt when the drive is opened.
+    pub is_index_lost: bool,
+}
+
+/// The lost objects that a restore has come across.
+#[derive(Default)]
+struct Losses {
+    /// True if the restore continues without them.
+    are_accepted: bool,
+    names: Mutex<BTreeSet<String>>,
+}
+
+impl Losses {
+    /// Records `names`, or returns an error if that would lose data against the user's will.
+    fn add(&self, names: &[String]) -> Result<()> {
+        if !names.is_empty() && !self.are_accepted {
+            return Err(primaries::lost_error(names).with_hint(
+                "if the original server still runs, run `larder backup verify` there; otherwise add --salvage \
+                 to restore what is left",
+            ));
+        }
+        self.names.lock().extend(names.iter().cloned());
+        Ok(())
+    }
 }
 
 /// Restores a drive into `folder`, or resumes an interrupted restore. File contents are fetched lazily when
@@ -51,12 +80,33 @@ pub struct RestoreReport {
 /// # Errors
 /// `NotFound` if there is no complete backup, or no restore point for the requested time; `Denied` if a key
 /// is wrong; `Exists` if the folder already contains a drive; `Conflict` if another restore is running;
-/// object store and disk errors.
+/// `Corrupt` if lost objects would make the drive older or incomplete; object store and disk errors.
 pub fn restore(
     folder: &Path,
     deps: &LogDeps,
     backup: &BackupDeps,
     mode: RestoreMode,
+) -> Result<RestoreReport> {
+    restore_with(folder, deps, backup, mode, Losses::default())
+}
+
+/// Like [`restore`], but does without lost objects, and lists them in the report. A lost entry ends the
+/// restored log early, and a lost segment part leaves a damaged range in it, which a scrub then finds.
+pub fn salvage(
+    folder: &Path,
+    deps: &LogDeps,
+    backup: &BackupDeps,
+    mode: RestoreMode,
+) -> Result<RestoreReport> {
+    restore_with(folder, deps, backup, mode, Losses { are_accepted: true, ..Losses::default() })
+}
+
+fn restore_with(
+    folder: &Path,
+    deps: &LogDeps,
+    backup: &BackupDeps,
+    mode: RestoreMode,
+    losses: Losses,
 ) -> Result<RestoreReport> {
     let disk = Disk::new(folder.to_owned(), deps.trace.clone());
     let _lock = disk.lock_root()?;
@@ -66,7 +116,13 @@ pub fn restore(
         return Err(Error::exists(format!("{} already contains a drive", folder.display())));
     }
     let last_epoch = primaries::last_primary(objects, 0)?.map_or(0, |(last_epoch, _)| last_epoch);
-    let mut target = require_complete(primaries::newest_manifest(objects, last_epoch, None)?)?;
+    let newest = primaries::find_newest(objects, last_epoch, None, MAX_DELTAS)?;
+    // A gap does not matter for a restore point before it.
+    let is_before_gap = |at| newest.manifest.as_ref().is_some_and(|newest| at <= newest.time);
+    if !matches!(mode, RestoreMode::Inspect { at: Some(at) } if is_before_gap(at)) {
+        losses.add(&newest.lost)?;
+    }
+    let mut target = require_complete(newest.manifest)?;
     // Check the key and format before fencing the former primary.
     restored_superblock(&target, deps)?;
     if let RestoreMode::Inspect { at: Some(at) } = mode {
@@ -75,31 +131,91 @@ pub fn restore(
             .ok_or_else(|| Error::not_found("the backup has no restore point at or before that time"))?;
     }
     remote.update(|local| (local.is_partial, local.is_detached) = (true, mode != RestoreMode::TakeOver))?;
+    // Download before claiming the backup, so that a restore that fails leaves the primary able to repair it.
+    let mut is_index_lost = download_with(&remote, &target, &losses)?;
     let as_of = if mode == RestoreMode::TakeOver {
         let marker =
             EpochMarker { token: remote.local().token, host: backup.host.clone(), is_in_cluster: false };
         let epoch = primaries::unique_epoch(objects, last_epoch)?;
         primaries::claim(objects, last_epoch, epoch, &marker)?;
-        target = require_complete(primaries::newest_manifest(objects, epoch, Some(target))?)?;
-        download(&remote, &target)?;
+        let downloaded = target.entries;
+        let newest = primaries::find_newest(objects, epoch, Some(target), 0)?;
+        losses.add(&newest.lost)?;
+        target = require_complete(newest.manifest)?;
+        if target.entries != downloaded {
+            is_index_lost |= download_with(&remote, &target, &losses)?;
+        }
+        append_tail(&remote, &target, None)?;
         if let Some(other) = primaries::primary(objects, epoch + 1)? {
             return Err(Error::conflict(format!("{} is also restoring this backup", other.host)));
         }
         // Once this epoch has a manifest, anything the former primary still stores is ignored.
         let as_of = target.time;
-        target.advance(epoch, (backup.now)(), Vec::new());
-        primaries::store_entry(
-            objects,
-            target.entries,
-            &manifest::encode(&BackupEntry::Manifest(Box::new(target.clone()))),
-        )?;
+        let obsolete = replace_salvaged(&remote, &mut target, epoch, &losses.names.lock())?;
+        let now = (backup.now)();
+        target.advance(epoch, now, now.max(as_of), obsolete);
+        let entry = manifest::encode(&BackupEntry::Manifest(Box::new(target.clone())));
+        primaries::store_entry(objects, &target, &entry)?;
         as_of
     } else {
-        download(&remote, &target).map(|()| target.time)?
+        append_tail(&remote, &target, None).map(|()| target.time)?
     };
-    append_tail(&remote, &target, None)?;
+    let lost: Vec<String> = losses.names.into_inner().into_iter().collect();
+    if !lost.is_empty() {
+        append_empty_segment(&disk, &target)?;
+    }
     finish(&remote, deps, &target)?;
-    Ok(RestoreReport { as_of, received_bytes: objects.traffic().received_bytes })
+    Ok(RestoreReport { as_of, received_bytes: objects.traffic().received_bytes, lost, is_index_lost })
+}
+
+/// Ends a salvaged log with a segment that holds an empty batch. Otherwise recovery would take a damaged range
+/// at the end of the log for a torn write, and would reuse its positions.
+fn append_empty_segment(disk: &Disk, target: &BackupManifest) -> Result<()> {
+    let format = Format { store_id: target.store_id };
+    let number = target.end.position.segment() + 1;
+    let commit = Header {
+        kind: RecordKind::Commit,
+        flags: 0,
+        stored_len: 0,
+        raw_len: 0,
+        position: LogPosition::first_in(number),
+        id: ChunkId([0; 32]),
+        payload_crc: 0,
+    };
+    let file = disk.create(&segments::name(number))?;
+    file.write_at(
+        &mut [IoSlice::new(&[format.encode_segment(number, 0), format.encode(&commit)].concat())],
+        0,
+    )?;
+    file.sync()?;
+    disk.sync_folder(segments::FOLDER)
+}
+
+/// Uploads what was salvaged of the `lost` objects under `epoch`, so that the backup matches the disk again.
+/// Returns the objects that `target` no longer references.
+fn replace_salvaged(
+    remote: &RemoteLog,
+    target: &mut BackupManifest,
+    epoch: u32,
+    lost: &BTreeSet<String>,
+) -> Result<Vec<(String, u64)>> {
+    let obsolete = target.objects().filter(|(name, _)| lost.contains(name)).collect();
+    target.files.retain(|file| !lost.contains(&file.object));
+    for (number, segment) in &mut target.segments {
+        let parts: Vec<_> = segment.named_parts(*number).collect();
+        for (part, (name, range)) in segment.parts.iter_mut().zip(parts) {
+            if lost.contains(&name) {
+                let bytes =
+                    remote.disk.open(&segments::name(*number))?.read_at(range.start.into(), range.len())?;
+                remote.objects.put(&manifest::part_name(epoch, *number, &range), &bytes)?;
+                part.epoch = epoch;
+            }
+        }
+    }
+    if !lost.is_empty() {
+        target.end = end_marks::end_mark(&remote.disk, target.end.position)?.unwrap_or(target.end);
+    }
+    Ok(obsolete)
 }
 
 /// Returns true if `disk` has a store, or a part of one.
@@ -144,6 +260,11 @@ pub(super) fn restored_superblock(target: &BackupManifest, deps: &LogDeps) -> Re
 /// Updates a partially restored directory to `target`, except for the log bytes that follow the segment
 /// parts. `append_tail` writes those.
 pub(super) fn download(remote: &RemoteLog, target: &BackupManifest) -> Result<()> {
+    download_with(remote, target, &Losses::default()).map(drop)
+}
+
+/// Like [`download`]. Returns true if the backup has lost a part of the index.
+fn download_with(remote: &RemoteLog, target: &BackupManifest, losses: &Losses) -> Result<bool> {
     let disk = &remote.disk;
     let index = require_index(target)?;
     let previous = remote.local();
@@ -160,20 +281,62 @@ pub(super) fn download(remote: &RemoteLog, target: &BackupManifest) -> Result<()
     })?;
     disk.remove(superblock::FILE_NAME)?;
     disk.create_folder(segments::FOLDER)?;
-    download_segments(remote, target, &reusable)?;
-    if !has_index {
-        download_index(remote, &index.files)?;
+    download_segments(remote, target, &reusable, losses)?;
+    let is_index_lost = !has_index && unless_lost(download_index(remote, &index.files))?.is_none();
+    if is_index_lost {
+        // The index is derived from the log, so opening the store rebuilds it.
+        std::fs::remove_dir_all(disk.path(index::FOLDER)).map_err(|e| Error::io("remove the index", e))?;
+        disk.sync_folder("")?;
     }
     for file in target.files.iter().filter(|file| !has_file(disk, &file.name, file)) {
-        disk.replace(&file.name, &manifest::decompress(&file.object, &remote.objects.get(&file.object)?)?)?;
+        match unless_lost(remote.objects.get(&file.object))? {
+            Some(bytes) => disk.replace(&file.name, &manifest::decompress(&file.object, &bytes)?)?,
+            None => losses.add(std::slice::from_ref(&file.object))?,
+        }
     }
     remote.update(|local| local.manifest = target.clone())?;
-    let replayed = target.segments.range(index.complete_to.segment()..).map(|(number, _)| *number);
-    in_parallel(&replayed.collect::<Vec<u32>>(), |number| {
-        let file = disk.open(&segments::name(*number))?;
-        if remote.is_meta_missing(*number, &file) { remote.write_meta(*number, &file) } else { Ok(false) }
-    })
-    .map(drop)
+    let first_replayed = if is_index_lost { 0 } else { index.complete_to.segment() };
+    let replayed: Vec<_> = target.segments.range(first_replayed..).collect();
+    let outcome = in_parallel(&replayed, |(number, segment)| {
+        let file = disk.open(&segments::name(**number))?;
+        if remote.is_meta_missing(**number, &file)
+            && unless_lost(remote.write_meta(**number, &file))?.is_none()
+        {
+            let parts: Vec<_> = segment.named_parts(**number).collect();
+            salvage_parts(remote, target, **number, &file, &parts, losses)?;
+        }
+        Ok(())
+    });
+    if is_index_lost || !losses.names.lock().is_empty() {
+        // If the restore is interrupted, the next attempt must come across the same losses.
+        remote.update(|local| (local.manifest.segments, local.manifest.index) = (BTreeMap::new(), None))?;
+    }
+    outcome.map(|_| is_index_lost)
+}
+
+/// Converts the error for a missing or damaged object to `None`.
+fn unless_lost<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::Corrupt => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Writes whatever is left of `parts` into the file of segment `number`.
+fn salvage_parts(
+    remote: &RemoteLog,
+    target: &BackupManifest,
+    number: u32,
+    file: &DiskFile,
+    parts: &[(String, Range<u32>)],
+    losses: &Losses,
+) -> Result<()> {
+    for part in parts {
+        if remote.salvage_part(number, file, part)?.is_some() {
+            losses.add(std::slice::from_ref(&part.0))?;
+        }
+    }
+    finish_salvage(Format { store_id: target.store_id }, number, file)
 }
 
 /// Returns the segment parts of `previous` that can be reused for `target`. Parts are compared by name,
@@ -196,6 +359,7 @@ fn download_segments(
     remote: &RemoteLog,
     target: &BackupManifest,
     reusable: &BTreeMap<u32, BackedUpSegment>,
+    losses: &Losses,
 ) -> Result<()> {
     let disk = &remote.disk;
     for number in segments::numbers(disk)?.into_iter().filter(|number| !reusable.contains_key(number)) {
@@ -214,9 +378,13 @@ fn download_segments(
         file.truncate(present_len.into())?;
         file.truncate(segment.len().into())?;
         let parts = segment.named_parts(*number).filter(|(_, range)| range.start >= present_len);
-        in_parallel(&parts.filter(|_| !segment.is_finished).collect::<Vec<_>>(), |(name, range)| {
+        let parts: Vec<_> = parts.filter(|_| !segment.is_finished).collect();
+        let downloaded = in_parallel(&parts, |(name, range)| {
             file.write_at(&mut [IoSlice::new(&remote.objects.get(name)?)], range.start.into())
-        })?;
+        });
+        if unless_lost(downloaded)?.is_none() {
+            salvage_parts(remote, target, *number, &file, &parts, losses)?;
+        }
         changed_files.push(name);
     }
     // Sync only after all writes, so that the files share one file system journal commit.

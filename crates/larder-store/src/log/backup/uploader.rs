@@ -5,29 +5,36 @@
 //! retried unchanged. An object name therefore never refers to two different contents.
 
 use super::claims;
-use super::deps::{BackupDeps, BackupRole, BackupStatus};
+use super::deps::{BackupDeps, BackupRole, BackupStatus, TrustedTime};
 use super::draft::{IndexSnapshot, ManifestDraft};
 use super::end_marks;
 use crate::log::appender::Replica;
-use crate::log::backup_format::manifest::{self, BackupEntry, BackupManifest, EndMark};
-use crate::log::backup_format::primaries::{self, EpochMarker};
+use crate::log::backup_format::manifest::{
+    self, BackupEntry, BackupManifest, EndMark, EntryRange, PendingDeletion,
+};
+use crate::log::backup_format::primaries::{self, EpochMarker, MAX_DELTAS};
 use crate::log::backup_format::{RemoteLog, TailStore, in_parallel};
 use crate::log::engine::Engine;
 use crate::log::format::position::LogPosition;
 use larder_core::{DAY_NS, Error, HOUR_NS, Result, SECOND_NS, Timestamp, stop};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 
 /// The portion of the backup interval reserved for noticing a change and uploading it.
 const UPLOAD_MARGIN_NS: i64 = 3 * SECOND_NS;
 /// With a WAL tail, an upload starts as soon as this many bytes are pending, because a failover has to read
 /// them from the database.
 const TAIL_UPLOAD_THRESHOLD_BYTES: u64 = 64 << 20;
-/// The maximum number of deltas after a manifest. A restore reads them sequentially.
-const MAX_DELTAS: u32 = 64;
-/// The maximum total size of those deltas. Their bytes are uploaded again with the next manifest.
+/// The primary looks for its own epoch marker once per this many backup intervals, to notice an emptied bucket.
+const INTERVALS_PER_MARKER_CHECK: i64 = 5;
+/// Restore points older than this are thinned out to one per hour.
+const THINNING_AGE_NS: i64 = DAY_NS;
+/// Thinning starts a pruning round only for this many restore points. Each round leaves one behind, which must
+/// not wake the disk of an idle server the next day.
+const MIN_THINNED: usize = 8;
+/// The maximum total size of the deltas after a manifest. Their bytes are uploaded again with the next one.
 const MAX_DELTA_BYTES: usize = 1 << 20;
 /// Pairs of log growth in bytes and index age in nanoseconds. The index is uploaded once both thresholds of
 /// any pair are reached. This limits the work of a restore, which must replay the log written since the index
@@ -47,6 +54,8 @@ pub(super) struct BackupContext {
     pub tail: Option<Arc<dyn TailStore>>,
     /// Can be read while an upload is running.
     pub progress: Mutex<Progress>,
+    /// See [`super::LogBackup::set_trusted_clock`].
+    pub trusted_clock: OnceLock<Box<dyn Fn() -> TrustedTime + Send + Sync>>,
 }
 
 /// The progress of the backup.
@@ -57,6 +66,8 @@ pub(super) struct Progress {
     pub unsent_since: Option<Timestamp>,
     /// True if the last upload attempt failed for a reason other than a full disk.
     pub is_unreachable: bool,
+    /// True if an object was found to be lost since the last check of all objects began.
+    pub is_check_wanted: bool,
     pub status: BackupStatus,
 }
 
@@ -78,6 +89,10 @@ pub(super) struct Uploader {
     last_epoch: u32,
     /// The time of the last ownership check.
     last_primary_check: Timestamp,
+    /// The time at which the marker of `last_epoch` was last seen.
+    last_marker_check: Timestamp,
+    /// The entries that were last recorded with [`primaries::store_last`].
+    recorded_entries: EntryRange,
     /// The number of pending deletions, from the front of the list, that the current pruning round has yet to
     /// delete.
     left_to_prune: usize,
@@ -91,7 +106,8 @@ impl BackupContext {
         backup: BackupDeps,
         tail: Option<Arc<dyn TailStore>>,
     ) -> Self {
-        let deps = Self { engine, remote, backup, tail, progress: Mutex::default() };
+        let deps =
+            Self { engine, remote, backup, tail, progress: Mutex::default(), trusted_clock: OnceLock::new() };
         let local = deps.remote.local();
         deps.update_status(&local.manifest);
         if local.is_detached {
@@ -102,6 +118,22 @@ impl BackupContext {
 
     pub(super) fn role(&self) -> BackupRole {
         self.progress.lock().status.role.clone()
+    }
+
+    /// Records that the objects in `names` are missing or damaged, and requests a check of all objects.
+    pub(super) fn report_loss(&self, names: &[String]) {
+        let mut progress = self.progress.lock();
+        for name in names {
+            if progress.status.lost_objects.insert(name.clone()) {
+                tracing::warn!(name, "backup object missing or damaged");
+                progress.is_check_wanted = true;
+            }
+        }
+    }
+
+    fn trusted_time(&self) -> TrustedTime {
+        let now = (self.backup.now)();
+        self.trusted_clock.get().map_or(TrustedTime { earliest: now, latest: now }, |clock| clock())
     }
 
     /// Returns the number of log bytes that are not in the backup yet.
@@ -137,7 +169,8 @@ impl BackupContext {
         status.is_complete = current.index.is_some();
         status.current_bytes = current.bytes();
         status.retained_bytes = current.pending_deletion_bytes();
-        let oldest = current.retained_manifests().next().unwrap_or(current.entries);
+        let oldest = current.retained_manifests().min_by_key(|entries| entries.first_time);
+        let oldest = oldest.unwrap_or(current.entries);
         status.oldest_restore_point = status.is_complete.then_some(oldest.first_time);
     }
 
@@ -159,14 +192,17 @@ impl BackupContext {
 impl Uploader {
     pub(super) fn new(context: Arc<BackupContext>) -> Self {
         Self {
+            // A restore rebuilds the index if the backup has lost it.
+            is_index_wanted: context.engine.rebuilt,
             context,
             draft: ManifestDraft::default(),
             needs_full_manifest: false,
             pending_entry: None,
             last_epoch: 0,
             last_primary_check: Timestamp(0),
+            last_marker_check: Timestamp(0),
+            recorded_entries: EntryRange::default(),
             left_to_prune: 0,
-            is_index_wanted: false,
         }
     }
 
@@ -193,23 +229,39 @@ impl Uploader {
         self.context.progress.lock().status.role = BackupRole::Detached;
     }
 
-    /// Forces a full manifest to be stored by the next upload.
-    pub(super) fn request_full_manifest(&mut self) {
-        self.needs_full_manifest = true;
+    /// Checks the epoch markers and the current entries, which lead a restore to all other objects, and
+    /// replaces the lost ones. Returns the number of repairs.
+    pub(super) fn repair_entries(&mut self) -> Result<u64> {
+        self.check_own_marker()?;
+        self.check_not_fenced()?;
+        let objects = &self.context.clone().remote.objects;
+        let lost_markers = primaries::lost_markers(objects, self.last_epoch)?;
+        for epoch in &lost_markers {
+            primaries::claim(objects, epoch - 1, *epoch, &self.marker())?;
+        }
+        let entries = self.draft.manifest.entries;
+        let is_lost = entries.epoch > 0 && !primaries::are_entries_intact(objects, entries)?;
+        self.needs_full_manifest |= is_lost;
+        // Recording the entries again is as cheap as checking the record.
+        self.recorded_entries = EntryRange::default();
+        self.upload_next(Urgency::Now)?;
+        Ok(lost_markers.len() as u64 + u64::from(is_lost))
     }
 
-    /// Schedules the files among `objects` to be uploaded again with the next manifest, and returns their
-    /// object names.
-    pub(super) fn schedule_reupload(&mut self, objects: &[String]) -> Vec<String> {
+    /// Stores a manifest that does without the `lost` objects where possible: files are uploaded again, and
+    /// compacted segments are dropped.
+    pub(super) fn replace_objects(&mut self, lost: &[String]) -> Result<()> {
+        // Claim an epoch first, because that resets the draft.
+        self.needs_full_manifest |= self.draft.epoch == 0;
+        self.upload_next(Urgency::Now)?;
+        self.is_index_wanted |= !self.compacted_segments().is_empty();
         let BackupManifest { index, files, .. } = &mut self.draft.manifest;
         let all_files = index.iter_mut().flat_map(|index| &mut index.files).chain(files);
-        let mut found = Vec::new();
-        for file in all_files.filter(|file| objects.contains(&file.object)) {
+        for file in all_files.filter(|file| lost.contains(&file.object)) {
             file.checksum = 0;
-            found.push(file.object.clone());
+            self.is_index_wanted = true;
         }
-        self.is_index_wanted |= !found.is_empty();
-        found
+        self.upload_next(Urgency::Now).map(drop)
     }
 
     /// Stores the next entry if one is due, and returns true if it did. The entry covers the log up to its
@@ -272,12 +324,28 @@ impl Uploader {
         if has_failed || !is_due && has_elapsed(self.last_primary_check, interval_ns, now) {
             self.check_not_fenced()?;
         }
+        if urgency == Urgency::Now
+            || has_elapsed(self.last_marker_check, INTERVALS_PER_MARKER_CHECK * interval_ns, now)
+        {
+            self.check_own_marker()?;
+        }
         if is_due {
             if self.draft.epoch == 0 {
                 self.claim()?;
             }
             self.prepare_entry(&files, now)?;
             self.store_entry()?;
+        }
+        // While changes keep coming, each entry is soon vouched for by the next one.
+        let current = &self.draft.manifest;
+        let is_quiet = unsent_since.is_none() && has_elapsed(current.time, interval_ns, now);
+        if (is_quiet || urgency == Urgency::Now)
+            && self.draft.epoch > 0
+            && current.entries.epoch == self.draft.epoch
+            && current.entries != self.recorded_entries
+        {
+            primaries::store_last(&context.remote.objects, current)?;
+            self.recorded_entries = current.entries;
         }
         let mut progress = context.progress.lock();
         if progress.end >= log_end {
@@ -292,10 +360,41 @@ impl Uploader {
         let local = remote.local();
         let known_epoch = self.last_epoch.max(local.manifest.entries.epoch);
         self.last_epoch = match primaries::last_primary(&remote.objects, known_epoch)? {
-            Some((_, primary)) if primary.token != local.token => return Err(self.replaced_by(primary)),
+            Some((_, Some(primary))) if primary.token != local.token => return Err(self.replaced_by(primary)),
+            // The lost marker may have been another server's.
+            Some((last, None)) if last > known_epoch => {
+                return Err(primaries::lost_error(&[primaries::marker_name(last)]));
+            }
             found => found.map_or(0, |(last, _)| last),
         };
-        self.adopt(primaries::newest_manifest(&remote.objects, self.last_epoch, None)?, 0)
+        self.adopt_newest(None, 0)
+    }
+
+    /// Adopts the newest manifest in the object store. If the store has lost entries, continues from what
+    /// this directory knows, because the next full manifest makes those entries unnecessary.
+    fn adopt_newest(&mut self, cached: Option<BackupManifest>, epoch: u32) -> Result<()> {
+        let context = self.context.clone();
+        let newest = primaries::find_newest(&context.remote.objects, self.last_epoch, cached, 0)?;
+        // Until the store has been reached, an empty one is more likely the wrong store than an emptied one.
+        let was_confirmed = context.role() == BackupRole::Primary;
+        let local = context.remote.local();
+        let own = if was_confirmed { &self.draft.manifest } else { &local.manifest };
+        let number = |manifest: &BackupManifest| (manifest.entries.epoch, manifest.entries.last);
+        let is_older = newest.manifest.as_ref().map_or((0, 0), number) < number(own);
+        let was_emptied = was_confirmed && is_older && self.last_epoch >= own.entries.epoch;
+        if newest.lost.is_empty() && !was_emptied {
+            return self.adopt(newest.manifest, epoch);
+        }
+        if let Some(end) = newest.end
+            && end.position > own.end.position
+            && context.end_mark(end.position)? != Some(end)
+        {
+            return Err(stale_directory_error());
+        }
+        self.adopt(if is_older { Some(own.clone()) } else { newest.manifest }, epoch)?;
+        self.needs_full_manifest = true;
+        context.report_loss(&newest.lost);
+        Ok(())
     }
 
     /// Claims the next epoch, which makes this process the only writer of the backup.
@@ -304,8 +403,7 @@ impl Uploader {
         // afterwards, so that a stale clone of a data directory cannot fence the original.
         self.connect()?;
         let next = self.claim_next_epoch()?;
-        let cached = Some(self.draft.manifest.clone());
-        self.adopt(primaries::newest_manifest(&self.context.remote.objects, next, cached)?, next)
+        self.adopt_newest(Some(self.draft.manifest.clone()), next)
     }
 
     /// Takes the backup back from the server that has replaced this one, if any. The next entry continues
@@ -325,13 +423,16 @@ impl Uploader {
     }
 
     fn claim_next_epoch(&mut self) -> Result<u32> {
-        let BackupContext { remote, backup, .. } = &*self.context;
-        let next = primaries::unique_epoch(&remote.objects, self.last_epoch)?;
-        let primary =
-            EpochMarker { token: remote.local().token, host: backup.host.clone(), is_in_cluster: false };
-        primaries::claim(&remote.objects, self.last_epoch, next, &primary)?;
+        let objects = &self.context.remote.objects;
+        let next = primaries::unique_epoch(objects, self.last_epoch)?;
+        primaries::claim(objects, self.last_epoch, next, &self.marker())?;
         self.last_epoch = next;
         Ok(next)
+    }
+
+    fn marker(&self) -> EpochMarker {
+        let BackupContext { remote, backup, tail, .. } = &*self.context;
+        EpochMarker { token: remote.local().token, host: backup.host.clone(), is_in_cluster: tail.is_some() }
     }
 
     /// Adopts `newest` as the current manifest, provided that the local log extends it.
@@ -342,18 +443,16 @@ impl Uploader {
         let current = newest.unwrap_or_else(|| BackupManifest { store_id, ..BackupManifest::default() });
         let is_empty = current.segments.is_empty();
         if current.store_id != store_id {
-            return Err(
-                Error::conflict("the backup belongs to a different drive").with_hint("choose another prefix")
-            );
+            return Err(other_drive_error());
         }
         if current.end.position < local.manifest.end.position && (local.has_holes || !is_empty) {
             return Err(Error::conflict("the backup is missing data that was uploaded to it").with_hint(
-                "use the bucket and prefix that this drive was backed up to, with all of their objects",
+                "use the bucket and prefix that this drive was backed up to, with all of their objects; if \
+                 they are gone, run `larder backup stop --force` and start a new backup",
             ));
         }
         if !is_empty && context.end_mark(current.end.position)? != Some(current.end) {
-            return Err(Error::conflict("the backup has changes that are missing from this data directory")
-                .with_hint("restore the drive into an empty folder with `larder up --restore-from`"));
+            return Err(stale_directory_error());
         }
         if current.id() != local.manifest.id() {
             context
@@ -464,8 +563,8 @@ impl Uploader {
         }
         let ManifestDraft { manifest: current, obsolete, epoch, .. } = &mut self.draft;
         current.end = end_mark;
+        current.advance(*epoch, now, context.trusted_time().latest, std::mem::take(obsolete));
         current.delta_bytes.clear();
-        current.advance(*epoch, now, std::mem::take(obsolete));
         self.pending_entry = Some(manifest::encode(&BackupEntry::Manifest(Box::new(current.clone()))));
         self.needs_full_manifest = false;
         Ok(())
@@ -480,11 +579,7 @@ impl Uploader {
         self.check_not_fenced()?;
         let BackupContext { engine, remote, tail, .. } = &*self.context;
         let current = &self.draft.manifest;
-        primaries::store_entry(
-            &remote.objects,
-            current.entries,
-            self.pending_entry.as_deref().unwrap_or_default(),
-        )?;
+        primaries::store_entry(&remote.objects, current, self.pending_entry.as_deref().unwrap_or_default())?;
         if is_full_manifest {
             engine.reserve.with_reserve(|| remote.update(|local| local.manifest = current.clone()))?;
         }
@@ -526,11 +621,18 @@ impl Uploader {
     /// deletions for this round.
     fn begin_pruning(&mut self, force: bool) -> Result<()> {
         let now = (self.context.backup.now)();
+        let trusted_now = self.context.trusted_time().earliest;
         let retention_ns = self.context.backup.settings.retention_ns;
+        let age_ns = |deletion: &PendingDeletion| trusted_now.0.saturating_sub(deletion.time.0);
+        let is_thinned =
+            |deletion: &PendingDeletion| deletion.is_interim() && age_ns(deletion) >= THINNING_AGE_NS;
         let is_expired =
-            |deletion: &&manifest::PendingDeletion| now.0.saturating_sub(deletion.time.0) >= retention_ns;
+            |deletion: &&PendingDeletion| age_ns(deletion) >= retention_ns || is_thinned(deletion);
         self.left_to_prune = 0;
-        if self.draft.manifest.pending_deletions.first().filter(is_expired).is_none() {
+        let pending = &self.draft.manifest.pending_deletions;
+        let oldest = pending.iter().find(|deletion| !is_thinned(deletion)).or(pending.first());
+        let has_expired = oldest.is_some_and(|deletion| age_ns(deletion) >= retention_ns);
+        if !has_expired && pending.iter().filter(|deletion| is_thinned(deletion)).count() < MIN_THINNED {
             return Ok(());
         }
         if self.draft.epoch == 0 {
@@ -538,6 +640,7 @@ impl Uploader {
             self.upload_next(Urgency::Now)?;
         }
         self.draft.manifest.last_pruned = now;
+        self.draft.manifest.pending_deletions.sort_by_key(|deletion| !is_thinned(deletion));
         self.needs_full_manifest = true;
         self.upload_next(Urgency::Now)?;
         let current = &self.draft.manifest;
@@ -551,7 +654,7 @@ impl Uploader {
             if bytes > limit {
                 break;
             }
-            bytes += deletion.bytes;
+            bytes += if is_thinned(deletion) { 0 } else { deletion.bytes };
             self.left_to_prune += 1;
         }
         Ok(())
@@ -579,20 +682,46 @@ impl Uploader {
         Ok(names.len() as u64)
     }
 
-    /// Checks that this epoch's marker still exists. Without it, a restore would not find the backup.
-    fn check_own_marker(&self) -> Result<()> {
-        let remote = &self.context.remote;
-        match primaries::primary(&remote.objects, self.last_epoch)? {
-            Some(primary) if primary.token == remote.local().token => Ok(()),
-            Some(primary) => Err(self.replaced_by(primary)),
-            None => Err(Error::conflict("the backup's objects have been deleted")),
+    /// Checks that this epoch's marker still exists. If it is lost, writes it again and requests a check of all
+    /// objects, because the whole bucket may have been emptied.
+    fn check_own_marker(&mut self) -> Result<()> {
+        let BackupContext { engine, remote, backup, .. } = &*self.context.clone();
+        let name = primaries::marker_name(self.last_epoch);
+        if self.last_epoch == 0 {
+            return Ok(());
         }
+        match primaries::look_up::<EpochMarker>(&remote.objects, &name)? {
+            Ok(primary) if primary.token == remote.local().token => {}
+            Ok(primary) => return Err(self.replaced_by(primary)),
+            Err(_) => {
+                self.check_not_fenced()?;
+                // Another drive may have started a backup in the emptied bucket.
+                let last = primaries::last_primary(&remote.objects, 0)?.map_or(0, |(last, _)| last);
+                let found = primaries::find_newest(&remote.objects, last, None, 0)?.manifest;
+                if found.is_some_and(|found| found.store_id != engine.segments.format().store_id) {
+                    return Err(other_drive_error());
+                }
+                self.context.report_loss(&[name]);
+                primaries::claim(&remote.objects, self.last_epoch - 1, self.last_epoch, &self.marker())?;
+            }
+        }
+        self.last_marker_check = (backup.now)();
+        Ok(())
     }
 }
 
 /// Returns true if `ns` have passed since `since`, or if the clock was set back.
-fn has_elapsed(since: Timestamp, ns: i64, now: Timestamp) -> bool {
+pub(super) fn has_elapsed(since: Timestamp, ns: i64, now: Timestamp) -> bool {
     now < since || now.0.saturating_sub(since.0) >= ns
+}
+
+fn other_drive_error() -> Error {
+    Error::conflict("the backup belongs to a different drive").with_hint("choose another prefix")
+}
+
+fn stale_directory_error() -> Error {
+    Error::conflict("the backup has changes that are missing from this data directory")
+        .with_hint("restore the drive into an empty folder with `larder up --restore-from`")
 }
 
 fn replaced_error(host: &str) -> Error {

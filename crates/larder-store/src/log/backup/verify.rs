@@ -1,27 +1,30 @@
-//! Reads every object of a backup, either to verify it or to bring the whole log back to local disk.
+//! Finds the objects that a backup has lost, uploads them again from the disk, and quarantines the chunks
+//! that neither has. Also brings the whole log back to local disk.
 
 use super::deps::BackupRole;
 use super::draft::encode_segment_meta;
 use super::offloader::Offloader;
-use super::uploader::{BackupContext, Uploader, Urgency};
-use crate::log::backup_format::manifest::{self, BackedUpSegment, BackupManifest};
-use crate::log::backup_format::{in_parallel, primaries};
+use super::uploader::{BackupContext, Uploader};
+use crate::log::backup_format::manifest::{self, BackedUpSegment};
+use crate::log::backup_format::{CheckDepth, Loss, finish_salvage, in_parallel, primaries};
 use crate::log::format::position::LogPosition;
+use crate::log::format::record::{Header, RecordKind};
 use crate::log::maintenance::access::{Maintenance, Throttle};
-use crate::log::maintenance::scrub::scrub_damaged_ranges;
 use crate::log::record_reader::RecordReader;
-use crate::log::stats::ScrubStats;
-use larder_core::{ErrorKind, Result, chunker, existing};
+use crate::log::slot::{CHUNK, RecordLocation, Slot};
+use larder_core::{ChunkId, ErrorKind, Result, Timestamp, existing};
 use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// The number of objects read per batch. The throttle callback runs between batches.
-const BATCH_SIZE: usize = 8;
+/// The object that records the last check. It is not a local file, because an idle server must not touch its
+/// disk.
+const LAST_CHECK: &str = "checked";
 
 /// The result of [`super::LogBackup::verify`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VerifyReport {
-    /// Number of objects that were read.
+    /// Number of objects that were checked.
     pub objects: u64,
     /// The total size of those objects in bytes.
     pub bytes: u64,
@@ -31,109 +34,228 @@ pub struct VerifyReport {
     pub repaired: u64,
 }
 
-pub(super) fn verify(
-    context: &BackupContext,
-    uploader: &Mutex<Uploader>,
-    offloader: &Offloader,
-    throttle: Throttle<'_>,
-) -> Result<VerifyReport> {
-    let remote = &context.remote;
-    if !matches!(context.role(), BackupRole::Replaced { .. }) {
-        uploader.lock().upload_next(Urgency::Now)?;
-    }
-    let is_primary = context.role() == BackupRole::Primary;
-    let local = remote.local();
-    let mut report = VerifyReport::default();
-    let objects: Vec<(String, u64)> = local.manifest.objects().collect();
-    for batch in objects.chunks(BATCH_SIZE) {
-        let intact = in_parallel(batch, |(name, len)| match remote.objects.get(name) {
-            Err(error) if error.kind() == ErrorKind::Corrupt => Ok(false),
-            found => Ok(found?.len() as u64 == *len),
-        })?;
-        for ((name, len), is_intact) in batch.iter().zip(intact) {
-            report.objects += 1;
-            report.bytes += len;
-            report.damaged.extend((!is_intact).then(|| name.clone()));
-            throttle(*len);
-        }
-    }
-    if !is_primary {
-        return Ok(report);
-    }
-    let mut repaired = uploader.lock().schedule_reupload(&report.damaged);
-    for (number, segment) in &local.manifest.segments {
-        if segment.objects(*number).any(|(name, _)| report.damaged.contains(&name)) {
-            let _pause = offloader.pause();
-            repaired
-                .extend(existing(repair(context, *number, segment, &report.damaged))?.unwrap_or_default());
-        }
-    }
-    quarantine_lost(context, &local.manifest, |name| {
-        report.damaged.contains(name) && !repaired.contains(name)
-    })?;
-    // A restore must also be able to find the newest manifest. If the chain of entries that leads to it is
-    // broken, storing a new full manifest repairs the chain.
-    let newest = primaries::newest_manifest(&remote.objects, local.manifest.entries.epoch, None);
-    let is_found = match newest {
-        Err(error) if error.kind() == ErrorKind::Corrupt => false,
-        found => found?.is_some_and(|found| found.end.position >= context.progress.lock().end),
-    };
-    if !is_found {
-        uploader.lock().request_full_manifest();
-    }
-    uploader.lock().upload_next(Urgency::WhenDue)?;
-    report.damaged.retain(|name| !repaired.contains(name));
-    report.repaired = repaired.len() as u64 + u64::from(!is_found);
-    Ok(report)
+/// A check of all objects. It advances one segment at a time, so that uploads can continue in between.
+pub(super) struct Check {
+    depth: CheckDepth,
+    /// The objects that were already known to be lost. They are read in full.
+    suspects: BTreeSet<String>,
+    /// The segments that have yet to be checked.
+    remaining: Vec<u32>,
+    lost_parts: Vec<LostPart>,
+    report: VerifyReport,
 }
 
-/// Quarantines the chunks that existed only in lost segment parts. Otherwise they would still count as
-/// stored, and neither an upload nor a device could bring them back.
-fn quarantine_lost(
-    context: &BackupContext,
-    current: &BackupManifest,
-    is_lost: impl Fn(&String) -> bool,
-) -> Result<()> {
-    let mut ranges = Vec::new();
-    for (number, segment) in &current.segments {
-        for (_, range) in segment.named_parts(*number).filter(|(name, _)| is_lost(name)) {
-            // A chunk may begin in the preceding part.
-            let start = range.start.saturating_sub(2 * chunker::MAX_BYTES as u32);
-            ranges.push(LogPosition::new(*number, start)..LogPosition::new(*number, range.end));
+/// A segment part that neither the backup nor the disk has in full.
+struct LostPart {
+    name: String,
+    span: Range<LogPosition>,
+    loss: Loss,
+}
+
+impl LostPart {
+    fn new(number: u32, (name, range): (String, Range<u32>), loss: Loss) -> Self {
+        Self { name, span: LogPosition::new(number, range.start)..LogPosition::new(number, range.end), loss }
+    }
+}
+
+impl Check {
+    /// Starts a check by repairing the epoch markers and the current entries.
+    pub(super) fn begin(
+        context: &BackupContext,
+        uploader: &Mutex<Uploader>,
+        depth: CheckDepth,
+    ) -> Result<Self> {
+        let mut report = VerifyReport::default();
+        if context.role() == BackupRole::Primary {
+            report.repaired = uploader.lock().repair_entries()?;
+        }
+        let remaining = context.remote.local().manifest.segments.keys().copied().collect();
+        let mut progress = context.progress.lock();
+        progress.is_check_wanted = false;
+        let suspects = progress.status.lost_objects.clone();
+        Ok(Self { depth, suspects, remaining, lost_parts: Vec::new(), report })
+    }
+
+    /// Checks and repairs the next segment. Returns its size in bytes, or `None` if no segments are left.
+    pub(super) fn step(&mut self, context: &BackupContext, offloader: &Offloader) -> Result<Option<u64>> {
+        let Some(number) = self.remaining.last().copied() else { return Ok(None) };
+        let segment = context.remote.local().manifest.segments.get(&number).cloned().unwrap_or_default();
+        let lost = self.find_lost(context, segment.objects(number).collect())?;
+        if !lost.is_empty() {
+            let _pause = offloader.pause();
+            // Compaction may have deleted the segment.
+            let repaired = existing(repair(context, number, &segment, &lost))?.unwrap_or_default();
+            for part in segment.named_parts(number).filter(|(name, _)| !repaired.contains(name)) {
+                if let Some(loss) = lost.get(&part.0) {
+                    self.lost_parts.push(LostPart::new(number, part, *loss));
+                }
+            }
+            self.report.repaired += repaired.len() as u64;
+            self.report.damaged.extend(lost.into_keys().filter(|name| !repaired.contains(name)));
+        }
+        self.remaining.pop();
+        Ok(Some(segment.len().into()))
+    }
+
+    /// Checks and repairs the files, quarantines the chunks of lost parts, and updates the status.
+    pub(super) fn finish(
+        &mut self,
+        context: &BackupContext,
+        uploader: &Mutex<Uploader>,
+    ) -> Result<VerifyReport> {
+        let remote = &context.remote;
+        quarantine(context, &self.lost_parts)?;
+        let files =
+            remote.local().manifest.all_files().map(|file| (file.object.clone(), file.bytes)).collect();
+        let lost_files = self.find_lost(context, files)?;
+        let mut report = self.report.clone();
+        report.damaged.extend(lost_files.into_keys());
+        let is_primary = context.role() == BackupRole::Primary;
+        if is_primary && !report.damaged.is_empty() {
+            uploader.lock().replace_objects(&report.damaged)?;
+            let needed: BTreeSet<String> = remote.local().manifest.objects().map(|(name, _)| name).collect();
+            report.repaired += report.damaged.extract_if(.., |name| !needed.contains(name)).count() as u64;
+        }
+        if is_primary {
+            // A damaged backup is checked again after a restart, which brings the damage back into the status.
+            let time = report.damaged.is_empty().then(|| (context.backup.now)());
+            remote.objects.put(LAST_CHECK, &manifest::encode(&(remote.local().token, time)))?;
+        }
+        report.damaged.sort();
+        let lost_objects = &mut context.progress.lock().status.lost_objects;
+        lost_objects.retain(|name| !self.suspects.contains(name));
+        lost_objects.extend(report.damaged.iter().cloned());
+        Ok(report)
+    }
+
+    /// Returns the lost ones among `objects`, which are given by name and length.
+    fn find_lost(
+        &mut self,
+        context: &BackupContext,
+        objects: Vec<(String, u64)>,
+    ) -> Result<BTreeMap<String, Loss>> {
+        let losses = in_parallel(&objects, |(name, len)| {
+            let depth = if self.suspects.contains(name) { CheckDepth::Full } else { self.depth };
+            context.remote.objects.check(name, *len, depth)
+        })?;
+        let mut lost = BTreeMap::new();
+        for ((name, len), loss) in objects.into_iter().zip(losses) {
+            self.report.objects += 1;
+            self.report.bytes += len;
+            if let Some(loss) = loss {
+                context.progress.lock().status.lost_objects.insert(name.clone());
+                self.suspects.insert(name.clone());
+                lost.insert(name, loss);
+            }
+        }
+        Ok(lost)
+    }
+}
+
+/// Returns the time at which this data directory last found the backup intact.
+pub(super) fn last_check(context: &BackupContext) -> Result<Option<Timestamp>> {
+    let found = primaries::look_up::<([u8; 16], Option<Timestamp>)>(&context.remote.objects, LAST_CHECK)?;
+    Ok(found.ok().filter(|(token, _)| *token == context.remote.local().token).and_then(|(_, time)| time))
+}
+
+/// If chunk `id` is unreadable because the backup has lost an object, quarantines all chunks that were lost
+/// with that object.
+pub(super) fn quarantine_lost_with(context: &BackupContext, id: &ChunkId) -> Result<()> {
+    let BackupContext { engine, remote, .. } = context;
+    let Some(location) = engine.location(id)? else { return Ok(()) };
+    let (start, len) = (location.position, location.record_bytes() as u32);
+    // Rule out other causes with a small request, before reading whole objects.
+    match remote.read(start, len) {
+        Err(error) if error.kind() == ErrorKind::Corrupt => {}
+        read => return read.map(drop),
+    }
+    let number = start.segment();
+    let segment = remote.local().manifest.segments.get(&number).cloned().unwrap_or_default();
+    let mut lost = Vec::new();
+    for (name, range) in segment.named_parts(number) {
+        if range.start < start.offset() + len
+            && start.offset() < range.end
+            && let Some(loss) = remote.objects.check(&name, range.len() as u64, CheckDepth::Full)?
+        {
+            context.report_loss(std::slice::from_ref(&name));
+            lost.push(LostPart::new(number, (name, range), loss));
         }
     }
-    if ranges.is_empty() {
+    quarantine(context, &lost)
+}
+
+/// Quarantines the chunks that existed only in the `lost` parts. Otherwise they would still count as stored,
+/// and neither an upload nor a device could bring them back.
+fn quarantine(context: &BackupContext, lost: &[LostPart]) -> Result<()> {
+    let BackupContext { engine, remote, .. } = context;
+    if lost.is_empty() {
         return Ok(());
     }
-    scrub_damaged_ranges(
-        &Maintenance::begin(&context.engine),
-        &ranges,
-        &mut ScrubStats::default(),
-        &mut |_| (),
-    )
+    for number in lost.iter().map(|part| part.span.start.segment()).collect::<BTreeSet<u32>>() {
+        existing(engine.segments.file(number).and_then(|file| remote.salvage_meta(number, &file)))?;
+    }
+    let by_start: BTreeMap<LogPosition, &LostPart> =
+        lost.iter().map(|part| (part.span.start, part)).collect();
+    let log = Maintenance::for_quarantine(engine);
+    log.for_each_chunk(CHUNK, |(id, _, slot)| {
+        let Slot::Chunk(location) = Slot::decode(&slot)? else { return Ok(()) };
+        let end = LogPosition(location.position.0 + location.record_bytes());
+        let part = by_start.range(..end).next_back().filter(|(_, part)| part.span.end > location.position);
+        let Some((_, part)) = part else { return Ok(()) };
+        // An emptied bucket must not cost one request per chunk.
+        let is_gone = part.loss == Loss::Missing
+            && part.span.start <= location.position
+            && end <= part.span.end
+            && engine.segments.is_offloaded(location.position, location.stored_len);
+        let read = if is_gone {
+            Err(primaries::lost_error(std::slice::from_ref(&part.name)))
+        } else {
+            log.read_chunk(&id, location)
+        };
+        match read {
+            Err(error) if error.kind() == ErrorKind::Corrupt => {
+                log.quarantine(&id, location, &error).map(drop)
+            }
+            // Compaction may have moved the chunk.
+            read => existing(read).map(drop),
+        }
+    })
 }
 
-/// Uploads a segment's `damaged` objects again, if their data is intact on disk. Returns the names of the
-/// repaired objects.
+/// Uploads a segment's `lost` objects again, if the disk has everything in them that the drive still needs.
+/// Returns the names of the repaired objects.
 fn repair(
     context: &BackupContext,
     number: u32,
     segment: &BackedUpSegment,
-    damaged: &[String],
+    lost: &BTreeMap<String, Loss>,
 ) -> Result<Vec<String>> {
     let BackupContext { engine, remote, .. } = context;
     let segments = &engine.segments;
+    let file = segments.file(number)?;
     let mut repaired = Vec::new();
-    for (name, range) in segment.named_parts(number).filter(|(name, _)| damaged.contains(name)) {
+    if context.role() != BackupRole::Primary || !remote.salvage_meta(number, &file)? {
+        return Ok(repaired);
+    }
+    for part in segment.named_parts(number) {
+        let Some(loss) = lost.get(&part.0) else { continue };
+        // The intact frames of a damaged object may be the only copy of offloaded chunks, including chunks
+        // that only older restore points need.
+        if *loss == Loss::Damaged && segment.is_finished && remote.local().has_holes {
+            if !remote.has_space(part.1.len() as u64) {
+                continue;
+            }
+            remote.salvage_part(number, &file, &part)?;
+        }
+        let (name, range) = part;
         if is_intact(context, number, &range)? {
-            remote
-                .objects
-                .put(&name, &segments.read_exact(LogPosition::new(number, range.start), range.len())?)?;
+            let bytes = segments.read_exact(LogPosition::new(number, range.start), range.len())?;
+            remote.objects.put(&name, &bytes)?;
             repaired.push(name);
         }
     }
     let meta = segment.meta.map(|(epoch, _)| manifest::meta_name(epoch, number));
-    if let Some(name) = meta.filter(|name| damaged.contains(name))
+    if let Some(name) = meta.filter(|name| lost.contains_key(name))
         && let Some(meta) = encode_segment_meta(segments, number).ok().flatten()
     {
         remote.objects.put(&name, &meta)?;
@@ -142,32 +264,48 @@ fn repair(
     Ok(repaired)
 }
 
-/// Fetches every segment part that is not intact on disk, and makes it durable.
-pub(super) fn fetch_all(context: &BackupContext, throttle: Throttle<'_>) -> Result<()> {
+/// Fetches every segment part that is not intact on disk, and makes it durable. Returns the lost parts that
+/// the drive still needs, whose chunks are quarantined.
+pub(super) fn fetch_all(context: &BackupContext, throttle: Throttle<'_>) -> Result<Vec<String>> {
     let BackupContext { engine, remote, .. } = context;
     let local = remote.local();
+    let mut lost = Vec::new();
     for (number, segment) in local.manifest.segments.iter().filter(|_| local.has_holes) {
         let Some(file) = existing(engine.segments.file(*number))? else { continue };
-        remote.fetch_meta(*number, &file)?;
+        let has_meta = remote.salvage_meta(*number, &file)?;
         let parts: Vec<_> = segment.named_parts(*number).collect();
-        in_parallel(&parts, |(name, range)| {
-            if is_intact(context, *number, range)? {
-                return Ok(());
+        let losses = in_parallel(&parts, |part| {
+            if has_meta && is_intact(context, *number, &part.1)? {
+                return Ok(None);
             }
-            engine.reserve.check(range.len() as u64)?;
-            remote.write_back(&file, LogPosition::new(*number, range.start), &remote.objects.get(name)?)
+            engine.reserve.check(part.1.len() as u64)?;
+            remote.salvage_part(*number, &file, part)
         })?;
-        file.sync()?;
+        finish_salvage(engine.segments.format(), *number, &file)?;
+        for (part, loss) in parts.into_iter().zip(losses) {
+            if let Some(loss) = loss
+                && !is_intact(context, *number, &part.1)?
+            {
+                lost.push(LostPart::new(*number, part, loss));
+            }
+        }
         throttle(segment.len().into());
     }
-    Ok(())
+    quarantine(context, &lost)?;
+    Ok(lost.into_iter().map(|part| part.name).collect())
 }
 
-/// Returns true if all records of segment `number` that overlap `range` are intact on disk.
+/// Returns true if the records of segment `number` that overlap `range` are intact on disk, apart from the
+/// payloads of chunks that have been deleted or stored again.
 fn is_intact(context: &BackupContext, number: u32, range: &Range<u32>) -> Result<bool> {
-    let span = LogPosition::first_in(number)..context.engine.appender.end();
-    match RecordReader::open(&context.engine.segments, span) {
-        Err(error) if error.kind() == ErrorKind::Corrupt => Ok(false),
-        opened => Ok(opened?.is_intact(Some(range.end), |header| header.end().offset() > range.start)),
-    }
+    let engine = &context.engine;
+    let is_needed = |header: &Header| {
+        header.kind != RecordKind::Chunk
+            || engine.check_complete().is_err()
+            || existing(engine.require_location(&header.id))
+                .map_or(true, |location| location == Some(RecordLocation::from_header(header)))
+    };
+    let mut records =
+        RecordReader::open(&engine.segments, LogPosition::first_in(number)..engine.appender.end())?;
+    Ok(records.is_intact(Some(range.end), |header| header.end().offset() > range.start && is_needed(header)))
 }

@@ -9,6 +9,7 @@ use larder_core::{Error, ErrorKind, PartCipher, Result};
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 const FRAME_BYTES: usize = 64 << 10;
 const ENCRYPTED_FRAME_BYTES: usize = FRAME_BYTES + PartCipher::OVERHEAD_BYTES;
@@ -30,18 +31,35 @@ pub struct TrafficStats {
     pub failures: u64,
 }
 
+/// What has happened to an object that cannot be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Loss {
+    Missing,
+    Damaged,
+}
+
+/// How much of each object a check reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CheckDepth {
+    /// Only the last frame, which proves that the object exists and is not truncated.
+    Quick,
+    Full,
+}
+
 /// An object store whose objects are encrypted.
 pub(crate) struct EncryptedObjects {
     objects: Arc<dyn ObjectStore>,
     cipher: PartCipher,
     random: fn(&mut [u8]),
     traffic: Mutex<TrafficStats>,
+    /// True if the store is given up for good, so that every object counts as missing.
+    pub is_abandoned: AtomicBool,
 }
 
 impl EncryptedObjects {
     pub(crate) fn new(objects: Arc<dyn ObjectStore>, key: &[u8; 32], random: fn(&mut [u8])) -> Self {
         let cipher = PartCipher(blake3::derive_key("larder 2026 copy of the log", key));
-        Self { objects, cipher, random, traffic: Mutex::default() }
+        Self { objects, cipher, random, traffic: Mutex::default(), is_abandoned: AtomicBool::new(false) }
     }
 
     pub(crate) fn traffic(&self) -> TrafficStats {
@@ -93,19 +111,60 @@ impl EncryptedObjects {
     /// Like [`EncryptedObjects::get`], but reads only the given non-empty range of an object with `len`
     /// plaintext bytes.
     pub(crate) fn get_range(&self, name: &str, len: usize, part: Range<usize>) -> Result<Vec<u8>> {
+        self.find_range(name, len, part)?.ok_or_else(|| missing_error(name))
+    }
+
+    /// Checks an object that should have `len` plaintext bytes. Returns `None` if it is intact.
+    pub(crate) fn check(&self, name: &str, len: u64, depth: CheckDepth) -> Result<Option<Loss>> {
+        let len = len as usize;
+        let is_complete = match depth {
+            CheckDepth::Quick => self.find_range(name, len, len - 1..len).map(|found| found.map(|_| true)),
+            CheckDepth::Full => self.find(name).map(|found| found.map(|bytes| bytes.len() == len)),
+        };
+        match is_complete {
+            Ok(Some(true)) => Ok(None),
+            Ok(None) => Ok(Some(Loss::Missing)),
+            Err(error) if error.kind() != ErrorKind::Corrupt => Err(error),
+            _ => Ok(Some(Loss::Damaged)),
+        }
+    }
+
+    /// Calls `visit` with the offset and content of whatever is left of an object with `len` plaintext bytes.
+    /// Returns `None` if that was the whole object.
+    pub(crate) fn salvage(
+        &self,
+        name: &str,
+        len: usize,
+        mut visit: impl FnMut(usize, &[u8]) -> Result<()>,
+    ) -> Result<Option<Loss>> {
+        match self.find(name) {
+            Ok(Some(bytes)) => return visit(0, &bytes).map(|()| None),
+            Ok(None) => return Ok(Some(Loss::Missing)),
+            Err(error) if error.kind() != ErrorKind::Corrupt => return Err(error),
+            Err(_) => {}
+        }
+        let ciphertext = self.get_with_retry(name, None, Ok)?.unwrap_or_default();
+        for (frame, bytes) in ciphertext.chunks(ENCRYPTED_FRAME_BYTES).enumerate() {
+            if let Ok(plaintext) = self.decrypt_frames(name, len, frame, bytes.to_vec()) {
+                visit(frame * FRAME_BYTES, &plaintext)?;
+            }
+        }
+        Ok(Some(Loss::Damaged))
+    }
+
+    fn find_range(&self, name: &str, len: usize, part: Range<usize>) -> Result<Option<Vec<u8>>> {
         let first_frame = part.start / FRAME_BYTES;
         let frames = part.end.div_ceil(FRAME_BYTES);
         let end = (frames * FRAME_BYTES).min(len) + frames * PartCipher::OVERHEAD_BYTES;
         let range = (first_frame * ENCRYPTED_FRAME_BYTES) as u64..end as u64;
         let wanted = part.start - first_frame * FRAME_BYTES..part.end - first_frame * FRAME_BYTES;
-        let found = self.get_with_retry(name, Some(range), |ciphertext| {
+        self.get_with_retry(name, Some(range), |ciphertext| {
             let mut plaintext = self.decrypt_frames(name, len, first_frame, ciphertext)?;
             plaintext.get(wanted.clone()).ok_or_else(|| damaged_error(name))?;
             plaintext.truncate(wanted.end);
             plaintext.drain(..wanted.start);
             Ok(plaintext)
-        });
-        found?.ok_or_else(|| missing_error(name))
+        })
     }
 
     /// Encrypts `plaintext` into frames.
@@ -162,6 +221,9 @@ impl EncryptedObjects {
         range: Option<Range<u64>>,
         decrypt: impl Fn(Vec<u8>) -> Result<Vec<u8>>,
     ) -> Result<Option<Vec<u8>>> {
+        if self.is_abandoned.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
         let attempt = || {
             let found = self.objects.get(name, range.clone());
             let mut traffic = self.traffic.lock();

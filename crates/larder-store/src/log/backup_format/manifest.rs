@@ -6,7 +6,9 @@
 //! | `owner/<epoch>` | the epoch marker, which identifies the server that writes the backup |
 //! | `asked/<epoch>`, `taken/<epoch>` | used to decide which server gets the epoch |
 //! | `state/<epoch>/<number>` | an [`BackupEntry`]; numbers count up from 0 in each epoch |
-//! | `newest/<epoch>` | the number of a recent [`BackupEntry::Manifest`], from which readers probe forward |
+//! | `newest/<epoch>` | the number and a copy of a recent manifest, from which readers probe forward |
+//! | `last/<epoch>` | the [`EntryRange`] and [`EndMark`] of a recent entry, so that its loss is noticed |
+//! | `checked` | which data directory last checked all objects, and when |
 //! | `log/<epoch>/<segment>/<from>-<to>` | a segment part, containing this byte range |
 //! | `head/<epoch>/<segment>` | segment metadata: the segment without its large payloads |
 //! | `file/<epoch>/<number>` | an index file or another file from the data directory |
@@ -16,7 +18,7 @@
 
 use super::encrypted::damaged_error;
 use crate::log::format::position::LogPosition;
-use larder_core::{Error, Result, Timestamp};
+use larder_core::{Error, HOUR_NS, Result, Timestamp};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -175,18 +177,26 @@ impl BackupManifest {
 
     /// Turns this manifest into the next [`BackupEntry::Manifest`] of the epoch `epoch`. Its previous entries
     /// are queued for deletion, followed by the objects in `obsolete` (names and lengths). This order ensures
-    /// that a manifest is deleted before the objects it references.
-    pub(crate) fn advance(&mut self, epoch: u32, time: Timestamp, obsolete: Vec<(String, u64)>) {
+    /// that a manifest is deleted before the objects it references. Their retention period starts at
+    /// `retained_from`.
+    pub(crate) fn advance(
+        &mut self,
+        epoch: u32,
+        time: Timestamp,
+        retained_from: Timestamp,
+        obsolete: Vec<(String, u64)>,
+    ) {
         let previous = self.entries;
         if previous.epoch > 0 {
             self.pending_deletions.push(PendingDeletion {
-                time,
-                bytes: 0,
+                time: retained_from,
+                // This is close to the size of the previous manifest and its deltas.
+                bytes: encode(self).len() as u64,
                 objects: PendingObjects::EntryRange(previous),
             });
         }
         let obsolete = obsolete.into_iter().map(|(name, bytes)| PendingDeletion {
-            time,
+            time: retained_from,
             bytes,
             objects: PendingObjects::Object(name),
         });
@@ -204,7 +214,8 @@ impl BackupManifest {
         self.delta_bytes.extend_from_slice(bytes);
     }
 
-    fn all_files(&self) -> impl Iterator<Item = &BackedUpFile> {
+    /// Returns the files of the index, and the other files.
+    pub(crate) fn all_files(&self) -> impl Iterator<Item = &BackedUpFile> {
         self.index.iter().flat_map(|index| &index.files).chain(&self.files)
     }
 }
@@ -231,6 +242,13 @@ impl BackedUpSegment {
 }
 
 impl PendingDeletion {
+    /// Returns true for entries that were superseded within the clock hour in which they began. Without them,
+    /// the drive can still be restored to every full hour.
+    pub(crate) fn is_interim(&self) -> bool {
+        matches!(self.objects, PendingObjects::EntryRange(entries)
+            if entries.first_time.0 / HOUR_NS == self.time.0 / HOUR_NS)
+    }
+
     /// Returns the names of its objects.
     pub(crate) fn names(&self) -> Vec<String> {
         match &self.objects {

@@ -11,12 +11,12 @@ pub(crate) mod manifest;
 pub(crate) mod primaries;
 
 pub use backends::{ObjectStore, PendingRow, TailRow, TailStore};
-pub(crate) use encrypted::EncryptedObjects;
 pub use encrypted::TrafficStats;
+pub(crate) use encrypted::{CheckDepth, EncryptedObjects, Loss};
 
 use super::disk::{Disk, DiskFile};
 use super::format::position::LogPosition;
-use super::format::record::HEADER_BYTES;
+use super::format::record::{Format, HEADER_BYTES};
 use larder_core::{Error, ErrorKind, Result, Stop, stop};
 use local::LocalState;
 use manifest::SegmentMetadata;
@@ -178,6 +178,33 @@ impl RemoteLog {
         }
     }
 
+    /// Like [`RemoteLog::fetch_meta`], for a segment that has lost a part, so that only its metadata object
+    /// can help. Returns true if the metadata is on disk.
+    pub(crate) fn salvage_meta(&self, number: u32, file: &DiskFile) -> Result<bool> {
+        if self.local().manifest.segments.get(&number).is_some_and(|segment| segment.meta.is_some())
+            && let Err(error) = self.fetch_meta(number, file)
+            && error.kind() != ErrorKind::Corrupt
+        {
+            return Err(error);
+        }
+        Ok(!self.is_meta_missing(number, file))
+    }
+
+    /// Writes whatever is left of a part of segment `number` into `file`, and returns `None` if the part is
+    /// intact. Skips the segment header, because its presence signals that all metadata is on disk.
+    pub(crate) fn salvage_part(
+        &self,
+        number: u32,
+        file: &DiskFile,
+        (name, range): &(String, Range<u32>),
+    ) -> Result<Option<Loss>> {
+        self.objects.salvage(name, range.len(), |offset, bytes| {
+            let offset = range.start as usize + offset;
+            let skip = HEADER_BYTES.saturating_sub(offset).min(bytes.len());
+            self.write_back(file, LogPosition::new(number, (offset + skip) as u32), &bytes[skip..])
+        })
+    }
+
     /// Writes the metadata of segment `number` into `file`. Returns false if the segment is not in the
     /// backup.
     pub(crate) fn write_meta(&self, number: u32, file: &DiskFile) -> Result<bool> {
@@ -218,6 +245,16 @@ impl RemoteLog {
             tracing::warn!(%at, "damaged record read from the backup");
         }
     }
+}
+
+/// Completes a segment whose parts have all been salvaged: syncs it, and gives it a header if it has none.
+pub(crate) fn finish_salvage(format: Format, number: u32, file: &DiskFile) -> Result<()> {
+    file.sync()?;
+    if file.read_at(0, HEADER_BYTES)?.iter().all(|byte| *byte == 0) {
+        file.write_at(&mut [IoSlice::new(&format.encode_segment(number, 0))], 0)?;
+        file.sync()?;
+    }
+    Ok(())
 }
 
 /// Converts an error for a client that is reading offloaded bytes. Clients must not learn where the backup

@@ -4,14 +4,23 @@
 //! manifest, then checks that it has no successor, and only then deletes the objects which that manifest no
 //! longer needs. The new primary therefore never needs a deleted object, however long either of them pauses.
 //! Source: Neon, RFC 025.
+//!
+//! The absence of one object never ends a search, because the store may have lost that object.
 
-use super::encrypted::EncryptedObjects;
-use super::manifest::{self, BackupEntry, BackupManifest, EntryRange, entry_name};
+use super::encrypted::{EncryptedObjects, Loss};
+use super::in_parallel;
+use super::manifest::{self, BackupEntry, BackupManifest, EndMark, EntryRange, entry_name};
 use larder_core::{Error, ErrorKind, Result, Timestamp};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 
+/// The maximum number of deltas after a manifest. A restore reads them sequentially.
+pub(crate) const MAX_DELTAS: u32 = 64;
 /// The maximum number of epochs that one claim tries. Each interrupted claim uses up one epoch.
 const MAX_CLAIM_ATTEMPTS: u32 = 1000;
+
+/// A search gives up after this many damaged objects, because a broken store may return garbage for any name.
+const MAX_DAMAGED: usize = 16;
 
 /// The content of an epoch marker. Markers are never deleted, and epochs count up from 1.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -30,6 +39,20 @@ fn false_if_absent<'de, D: Deserializer<'de>>(deserializer: D) -> std::result::R
     Ok(bool::deserialize(deserializer).unwrap_or(false))
 }
 
+/// The result of [`find_newest`].
+#[derive(Default)]
+pub(crate) struct Newest {
+    /// The newest manifest that can be read, with its deltas up to the first lost one.
+    pub manifest: Option<BackupManifest>,
+    /// The missing or damaged objects that hide later changes.
+    pub lost: Vec<String>,
+    /// The furthest end of the log that any object mentions, apart from `manifest`.
+    pub end: Option<EndMark>,
+}
+
+/// An object's content, or the reason why it cannot be read.
+type Lookup<T> = std::result::Result<T, Loss>;
+
 /// Returns the primary of the given epoch, if any.
 ///
 /// # Errors
@@ -37,34 +60,70 @@ fn false_if_absent<'de, D: Deserializer<'de>>(deserializer: D) -> std::result::R
 pub(crate) fn primary(objects: &EncryptedObjects, epoch: u32) -> Result<Option<EpochMarker>> {
     let name = marker_name(epoch);
     let found = objects.find(&name).map_err(|error| match error.kind() {
-        ErrorKind::Corrupt if epoch == 1 => Error::denied("the backup was encrypted with a different key")
-            .with_hint(
-                "use the key that was shown when the backup was created, or choose another prefix for a \
-                 new backup",
-            ),
+        ErrorKind::Corrupt if epoch == 1 => wrong_key_error(),
         _ => error,
     })?;
     found.map(|bytes| manifest::decode(&name, &bytes)).transpose()
 }
 
-/// Returns the latest epoch and its primary, if any. The search starts at `known_epoch`.
+/// Returns the latest epoch, if any, and its primary, unless the marker is lost. The search starts at
+/// `known_epoch`.
+///
+/// # Errors
+/// `Denied` if the key is wrong.
 pub(crate) fn last_primary(
     objects: &EncryptedObjects,
     known_epoch: u32,
-) -> Result<Option<(u32, EpochMarker)>> {
-    // Always read the first marker, because decrypting it verifies the key.
-    let Some(first) = primary(objects, 1)? else { return Ok(None) };
-    let later = if known_epoch > 1 { primary(objects, known_epoch)? } else { None };
-    let (mut last, mut found) = later.map_or((1, first), |later| (known_epoch, later));
+) -> Result<Option<(u32, Option<EpochMarker>)>> {
+    let marker = |epoch| look_up::<EpochMarker>(objects, &marker_name(epoch));
+    let (mut last, mut found) = (0, None);
     // Exponential search: double the step while markers exist, and reset it to 1 after a miss.
-    let mut step = 1;
+    let mut step = known_epoch.max(1);
+    let mut damaged = 0;
     loop {
-        match primary(objects, last + step)? {
-            Some(next) => (last, found, step) = (last + step, next, step * 2),
-            None if step == 1 => return Ok(Some((last, found))),
-            None => step = 1,
+        let epoch = last + step;
+        let next = marker(epoch)?;
+        damaged += usize::from(matches!(next, Err(Loss::Damaged)));
+        match next {
+            _ if damaged > MAX_DAMAGED => return Err(wrong_key_error()),
+            Err(Loss::Missing) if (step == 1 || epoch == known_epoch) && has_traces(objects, epoch)? => {
+                // Read the marker again, because it may have been written in the meantime.
+                (last, found, step) = (epoch, marker(epoch)?.ok(), 1);
+            }
+            Err(Loss::Missing) if step == 1 => break,
+            Err(Loss::Missing) => step = 1,
+            next => (last, found, step) = (epoch, next.ok(), if last == 0 { 1 } else { step * 2 }),
         }
     }
+    if last == 0 || found.is_some() {
+        return Ok((last > 0).then_some((last, found)));
+    }
+    // A damaged marker looks like a wrong key, unless another object can be decrypted.
+    for name in [hint_name(last), entry_name(last, 0), marker_name(last - 1)] {
+        if look_up_bytes(objects, &name)?.is_ok() {
+            return Ok(Some((last, None)));
+        }
+    }
+    Err(wrong_key_error())
+}
+
+/// Returns true if other objects show that `epoch` had a marker.
+fn has_traces(objects: &EncryptedObjects, epoch: u32) -> Result<bool> {
+    for name in [marker_name(epoch + 1), hint_name(epoch), entry_name(epoch, 0)] {
+        if exists(objects, &name)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns the epochs up to `last` whose markers are missing or damaged.
+pub(crate) fn lost_markers(objects: &EncryptedObjects, last: u32) -> Result<Vec<u32>> {
+    let epochs: Vec<u32> = (1..=last).collect();
+    let lost = in_parallel(&epochs, |epoch| {
+        Ok(look_up_bytes(objects, &marker_name(*epoch))?.is_err().then_some(*epoch))
+    })?;
+    Ok(lost.into_iter().flatten().collect())
 }
 
 /// Returns an epoch after `last` that no other caller can get, however long any of them pauses. This works
@@ -94,35 +153,99 @@ pub(crate) fn claim(objects: &EncryptedObjects, last: u32, epoch: u32, primary: 
     (last + 1..=epoch).try_for_each(|next| objects.put(&marker_name(next), &manifest::encode(primary)))
 }
 
-/// Returns the newest backup manifest, searching backwards from `last_epoch` for an epoch that has one. If
-/// `cached` is still current, only the entries after it are read.
+/// Like [`find_newest`], for callers that cannot continue from an older state.
+///
+/// # Errors
+/// `Corrupt` if lost objects hide later changes.
 pub(crate) fn newest_manifest(
     objects: &EncryptedObjects,
     last_epoch: u32,
     cached: Option<BackupManifest>,
 ) -> Result<Option<BackupManifest>> {
+    let newest = find_newest(objects, last_epoch, cached, 0)?;
+    if newest.lost.is_empty() { Ok(newest.manifest) } else { Err(lost_error(&newest.lost)) }
+}
+
+/// Finds the newest backup manifest, searching backwards from `last_epoch` for an epoch that has one. If
+/// `cached` is still current, only the entries after it are read. A missing entry counts as the end only if
+/// the next `lookahead` entries are missing too.
+pub(crate) fn find_newest(
+    objects: &EncryptedObjects,
+    last_epoch: u32,
+    cached: Option<BackupManifest>,
+    lookahead: u32,
+) -> Result<Newest> {
+    let mut newest = Newest::default();
     for epoch in (1..=last_epoch).rev() {
-        let name = hint_name(epoch);
-        let hint: Option<u32> =
-            objects.find(&name)?.map(|bytes| manifest::decode(&name, &bytes)).transpose()?;
-        let first = hint.unwrap_or(0);
-        let is_current =
-            |cached: &&BackupManifest| cached.entries.epoch == epoch && cached.entries.first >= first;
-        let mut found = cached.as_ref().filter(is_current).cloned();
-        let mut number = found.as_ref().map_or(first, |cached| cached.entries.last + 1);
-        while let Some(entry) = entry(objects, epoch, number)? {
-            found = Some(apply_entry(found, entry)?);
+        let last = look_up::<(EntryRange, EndMark)>(objects, &last_name(epoch))?.ok();
+        newest.end = newest.end.or(last.map(|(_, end)| end));
+        let mut first = last.map_or(0, |(entries, _)| entries.first);
+        // The highest number that is known to have been stored.
+        let mut stored = last.map(|(entries, _)| entries.last);
+        let mut found = cached.clone().filter(|cached| cached.id().0 == epoch && cached.id().1 >= first);
+        if found.is_none()
+            && let Ok((number, copy)) = hint(objects, epoch)?
+        {
+            (first, stored, found) = (number, stored.max(Some(number)), copy);
+        }
+        let mut number = match &found {
+            Some(found) => found.entries.last + 1,
+            None => readable_manifest_before(objects, epoch, first)?,
+        };
+        let mut gap = Vec::new();
+        loop {
+            let name = entry_name(epoch, number);
+            match (look_up(objects, &name)?, found.as_mut().filter(|_| gap.is_empty())) {
+                (Ok(BackupEntry::Manifest(next)), _) => (found, gap) = (Some(*next), Vec::new()),
+                (Ok(BackupEntry::Delta { time, end, bytes }), Some(found)) => {
+                    found.apply_delta(time, end, &bytes);
+                }
+                (Ok(BackupEntry::Delta { end, .. }), None) => {
+                    newest.end = newest.end.filter(|known| known.position > end.position).or(Some(end));
+                }
+                (Err(Loss::Missing), _) if stored < Some(number) => {
+                    let later: Vec<u32> = (number + 1..=number + lookahead).collect();
+                    let later = in_parallel(&later, |later| {
+                        Ok(exists(objects, &entry_name(epoch, *later))?.then_some(*later))
+                    })?;
+                    stored = later.into_iter().flatten().max();
+                    if stored.is_none() {
+                        break;
+                    }
+                    // Read the entry again, because a running primary may have stored it in the meantime.
+                    continue;
+                }
+                (Err(_), _) if stored < Some(number) && gap.len() >= MAX_DAMAGED => break,
+                (Err(_), _) => gap.push(name),
+            }
             number += 1;
         }
+        newest.lost.append(&mut gap);
         if found.is_some() {
-            return Ok(found);
-        }
-        if hint.is_some() {
-            // Falling back to an earlier epoch would silently lose changes.
-            return Err(Error::corrupt(format!("the backup is missing {}", entry_name(epoch, first))));
+            newest.manifest = found;
+            break;
         }
     }
-    Ok(None)
+    Ok(newest)
+}
+
+/// Returns `first` if that entry is a readable manifest, and otherwise the previous manifest if possible.
+fn readable_manifest_before(objects: &EncryptedObjects, epoch: u32, first: u32) -> Result<u32> {
+    for number in (first.saturating_sub(MAX_DELTAS + 1)..=first).rev().filter(|_| first > 0) {
+        if let Ok(BackupEntry::Manifest(_)) = look_up(objects, &entry_name(epoch, number))? {
+            return Ok(number);
+        }
+    }
+    Ok(first)
+}
+
+/// Returns true if `entries` and the objects that point to them are all intact.
+pub(crate) fn are_entries_intact(objects: &EncryptedObjects, entries: EntryRange) -> Result<bool> {
+    let EntryRange { epoch, first, last, .. } = entries;
+    let names: Vec<String> =
+        (first..=last).map(|number| entry_name(epoch, number)).chain([hint_name(epoch)]).collect();
+    let intact = in_parallel(&names, |name| Ok(look_up_bytes(objects, name)?.is_ok()))?;
+    Ok(!intact.contains(&false))
 }
 
 /// Returns the last backup manifest stored at or before `time`, if it is still retained.
@@ -149,14 +272,65 @@ pub(crate) fn manifest_at(
     Ok(found)
 }
 
-/// Stores the encoded `entry` as the last of `entries`.
-pub(crate) fn store_entry(objects: &EncryptedObjects, entries: EntryRange, entry: &[u8]) -> Result<()> {
-    let EntryRange { epoch, first, last, .. } = entries;
+/// Stores the encoded `entry`, which is the last entry of `current`.
+pub(crate) fn store_entry(objects: &EncryptedObjects, current: &BackupManifest, entry: &[u8]) -> Result<()> {
+    let EntryRange { epoch, first, last, .. } = current.entries;
     objects.put(&entry_name(epoch, last), entry)?;
-    if first == last && first > 0 {
-        objects.put(&hint_name(epoch), &manifest::encode(&first))?;
+    if first == last {
+        objects.put(&hint_name(epoch), &manifest::encode(&(first, current)))?;
     }
     Ok(())
+}
+
+/// Records how far the entries of `current` go. Otherwise nothing would reveal the loss of the last entry.
+pub(crate) fn store_last(objects: &EncryptedObjects, current: &BackupManifest) -> Result<()> {
+    objects.put(&last_name(current.entries.epoch), &manifest::encode(&(current.entries, current.end)))
+}
+
+/// Returns the error for objects that are missing or damaged.
+pub(crate) fn lost_error(names: &[String]) -> Error {
+    Error::corrupt(match names {
+        [first, _, ..] => format!("{} backup objects are missing or damaged, including {first}", names.len()),
+        _ => format!("backup object {} is missing or damaged", names.concat()),
+    })
+}
+
+/// Returns the number of a recent manifest of `epoch`, and a copy of it. Older backups have no copy.
+fn hint(objects: &EncryptedObjects, epoch: u32) -> Result<Lookup<(u32, Option<BackupManifest>)>> {
+    let name = hint_name(epoch);
+    let bytes = match look_up_bytes(objects, &name)? {
+        Ok(bytes) => bytes,
+        Err(loss) => return Ok(Err(loss)),
+    };
+    Ok(Ok(match manifest::decode(&name, &bytes) {
+        Ok((first, copy)) => (first, Some(copy)),
+        Err(_) => (manifest::decode(&name, &bytes)?, None),
+    }))
+}
+
+/// Reads and decodes an object that may be lost.
+pub(crate) fn look_up<T: DeserializeOwned>(objects: &EncryptedObjects, name: &str) -> Result<Lookup<T>> {
+    match look_up_bytes(objects, name)? {
+        Ok(bytes) => manifest::decode(name, &bytes).map(Ok),
+        Err(loss) => Ok(Err(loss)),
+    }
+}
+
+fn look_up_bytes(objects: &EncryptedObjects, name: &str) -> Result<Lookup<Vec<u8>>> {
+    match objects.find(name) {
+        Err(error) if error.kind() == ErrorKind::Corrupt => Ok(Err(Loss::Damaged)),
+        found => Ok(found?.ok_or(Loss::Missing)),
+    }
+}
+
+fn exists(objects: &EncryptedObjects, name: &str) -> Result<bool> {
+    Ok(look_up_bytes(objects, name)? != Err(Loss::Missing))
+}
+
+fn wrong_key_error() -> Error {
+    Error::denied("the backup was encrypted with a different key").with_hint(
+        "use the key that was shown when the backup was created, or choose another prefix for a new backup",
+    )
 }
 
 fn entry(objects: &EncryptedObjects, epoch: u32, number: u32) -> Result<Option<BackupEntry>> {
@@ -175,8 +349,13 @@ fn apply_entry(previous: Option<BackupManifest>, entry: BackupEntry) -> Result<B
     }
 }
 
-fn marker_name(epoch: u32) -> String {
+/// Returns the name of the marker of `epoch`.
+pub(crate) fn marker_name(epoch: u32) -> String {
     format!("owner/{epoch:08x}")
+}
+
+fn last_name(epoch: u32) -> String {
+    format!("last/{epoch:08x}")
 }
 
 fn hint_name(epoch: u32) -> String {

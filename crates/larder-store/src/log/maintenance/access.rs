@@ -81,16 +81,16 @@ impl Drop for Maintenance<'_> {
 impl<'a> Maintenance<'a> {
     /// Waits until no other maintenance runs, and blocks further maintenance until the result is dropped.
     pub(crate) fn begin(engine: &'a Engine) -> Self {
+        let mut maintenance = Self::for_quarantine(engine);
+        maintenance.guard = Some(engine.maintenance.lock());
+        maintenance
+    }
+
+    /// Like [`Maintenance::begin`], for work that only quarantines chunks. It runs alongside other
+    /// maintenance, because a garbage collection may be the reader that finds the damage.
+    pub(crate) fn for_quarantine(engine: &'a Engine) -> Self {
         let Engine { segments, codec, reserve, leases, skipped_segments, .. } = engine;
-        Self {
-            engine,
-            guard: Some(engine.maintenance.lock()),
-            segments,
-            codec,
-            reserve,
-            leases,
-            skipped_segments,
-        }
+        Self { engine, guard: None, segments, codec, reserve, leases, skipped_segments }
     }
 
     /// Like [`Maintenance::begin`], for work that deletes chunks.

@@ -136,7 +136,7 @@ fn scrub_segment(
 
 /// Checks the chunks that the index places in damaged ranges. Unreadable chunks are quarantined, and the rest
 /// are stored again.
-pub(crate) fn scrub_damaged_ranges(
+fn scrub_damaged_ranges(
     log: &Maintenance<'_>,
     damaged_ranges: &[Range<LogPosition>],
     stats: &mut ScrubStats,

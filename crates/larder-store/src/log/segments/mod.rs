@@ -332,7 +332,14 @@ impl Segments {
         if !is_evicted && let Ok(found) = self.read_exact(start, len as usize).and_then(&verify) {
             return Ok(found);
         }
-        let Some(bytes) = backup.read(start, len)? else { return Err(error) };
+        let bytes = match backup.read(start, len) {
+            // The metadata object has a second copy of everything except large payloads.
+            Err(lost) if lost.kind() == ErrorKind::Corrupt && self.is_meta_missing(start.segment()) => {
+                backup.salvage_meta(start.segment(), &*self.file(start.segment())?)?;
+                return self.read_exact(start, len as usize).and_then(&verify).map_err(|_| lost);
+            }
+            read => read?.ok_or(error)?,
+        };
         let found = verify(bytes.clone())?;
         backup.count_fetched(start, is_evicted);
         if (!is_evicted || backup.has_space(len.into()))
@@ -363,7 +370,7 @@ impl Segments {
     }
 
     /// Rewrites the headers and small records of segment `number` from the backup. Returns false if the
-    /// segment is not in a backup.
+    /// segment is not in a backup, or the backup has lost it.
     pub(crate) fn repair(&self, number: u32) -> Result<bool> {
         let Some(backup) = &self.backup else { return Ok(false) };
         let file = self.file(number)?;
@@ -372,7 +379,10 @@ impl Segments {
             backup.allow_holes()?;
             file.truncate(len.into())?;
         }
-        backup.write_meta(number, &file)
+        match backup.write_meta(number, &file) {
+            Err(error) if error.kind() == ErrorKind::Corrupt => Ok(false),
+            written => written,
+        }
     }
 
     /// Returns the first segment that must not be deleted because it may not be backed up yet, or `None` if

@@ -40,6 +40,9 @@ fn uploads_within_the_interval_and_nothing_when_idle() {
     }
     assert_eq!(machine.backed_up_files(), drive);
     assert_eq!((backup(&store).status().lag_ns, backup(&store).status().unsent_bytes), (0, 0));
+    // After one quiet interval, the number of the last entry is recorded.
+    machine.advance(60 * SECOND);
+    backup(&store).tick().expect("due uploads succeed");
     let puts = machine.objects.counts().puts;
     for _ in 0..600 {
         machine.advance(SECOND);
