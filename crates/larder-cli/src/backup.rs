@@ -7,11 +7,15 @@ use clap::Subcommand;
 use larder_core::{Error, Result};
 use larder_daemon::backup::directory::as_directory;
 use larder_daemon::backup::drill::DrillResponse;
+use larder_daemon::backup::start;
 use larder_daemon::backup::status::{BackupResponse, Role, USD_PER_GIB_MONTH, USD_PER_THOUSAND_PUTS};
+use larder_daemon::config::StoreSettings;
 use larder_daemon::control::backup::{BackupChangeResponse, VerifyResponse};
 use larder_daemon::control::client::decode;
 use larder_daemon::control::protocol::{BackupRequest, ControlRequest};
-use larder_daemon::time::to_local;
+use larder_daemon::time::{rfc3339, to_local};
+use larder_drive::Clock;
+use larder_store::log::backup::RestoreReport;
 use std::process::ExitCode;
 
 /// Subcommands of `larder backup`.
@@ -19,12 +23,17 @@ use std::process::ExitCode;
 pub enum BackupCommand {
     /// Show the state, size and estimated cost of the backup
     ///
-    /// Exits with status 1 if uploads are failing or overdue, or if another server has taken over the backup.
+    /// Exits with status 1 if uploads are failing or overdue, if the backup has lost data, or if another
+    /// server has taken over the backup.
     Status,
     /// Upload all pending changes now
     Run,
     /// Read every object in the bucket, and upload damaged ones again
-    Verify,
+    Verify {
+        /// Read only the end of each object, which finds missing objects at a small fraction of the cost
+        #[arg(long)]
+        quick: bool,
+    },
     /// Test a restore from the backup while the server keeps running
     Drill,
     /// Free disk space by offloading data that is already backed up
@@ -52,6 +61,12 @@ pub enum BackupCommand {
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
+        /// Stop even if the bucket has lost offloaded data, and list the damaged files
+        #[arg(long)]
+        force: bool,
+        /// With --force, give up all offloaded data, because the bucket is gone for good
+        #[arg(long, requires = "force")]
+        no_download: bool,
     },
 }
 
@@ -59,18 +74,22 @@ impl BackupCommand {
     /// Runs the command. `status` exits with status 1 if the backup needs an admin's attention.
     ///
     /// # Errors
-    /// `Corrupt` if `verify` finds damage that it cannot repair; errors from the request.
+    /// `Corrupt` if `verify` or `stop` leaves damage behind; errors from the request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let request = match self {
             Self::Status => BackupRequest::Status,
             Self::Run => BackupRequest::Run,
-            Self::Verify => BackupRequest::Verify,
+            Self::Verify { quick } => BackupRequest::Verify { quick },
             Self::Drill => BackupRequest::Drill,
             Self::Offload => BackupRequest::Offload,
             Self::Prune { force } => BackupRequest::Prune { force },
             Self::Reclaim { yes } => confirm_reclaim(yes).map(|()| BackupRequest::Reclaim)?,
-            Self::Stop { yes: true } => BackupRequest::Stop,
-            Self::Stop { yes: false } => confirm_stop(context).map(|()| BackupRequest::Stop)?,
+            Self::Stop { yes, force, no_download } => {
+                if !yes {
+                    confirm_stop(context, no_download)?;
+                }
+                BackupRequest::Stop { force, no_download }
+            }
         };
         let response = progress::send_request(&context.store()?, ControlRequest::Backup { request })?;
         let show_change = |text: fn(BackupChangeResponse) -> String| context.show(&response, text);
@@ -78,7 +97,7 @@ impl BackupCommand {
             Self::Status | Self::Run | Self::Reclaim { .. } => {
                 context.show(&response, |backup| format_status(&backup))
             }
-            Self::Verify => context.show(&response, format_verify),
+            Self::Verify { quick } => context.show(&response, |verified| format_verify(verified, quick)),
             Self::Drill => context.show(&response, format_drill),
             Self::Offload => show_change(|change| {
                 format!("Offloaded  {}; the newest data always stays on disk\n", size(change.offloaded_bytes))
@@ -90,10 +109,14 @@ impl BackupCommand {
         }?;
         match self {
             Self::Status if !decode::<BackupResponse>(&response)?.is_healthy() => Ok(ExitCode::FAILURE),
-            Self::Verify if !decode::<VerifyResponse>(&response)?.damaged.is_empty() => {
-                let hint = "restore these objects from another copy of the bucket, or upload the affected files \
-                     again";
+            Self::Run if decode::<BackupResponse>(&response)?.is_damaged() => Ok(ExitCode::FAILURE),
+            Self::Verify { .. } if !decode::<VerifyResponse>(&response)?.is_intact() => {
+                let hint = "upload the damaged files again, or put the objects back and run `larder admin scrub`; \
+                     then verify again";
                 Err(Error::corrupt("the backup is damaged").with_hint(hint))
+            }
+            Self::Stop { .. } if !decode::<BackupChangeResponse>(&response)?.damaged_files.is_empty() => {
+                Err(Error::corrupt("some files are damaged").with_hint("upload them again, or delete them"))
             }
             _ => Ok(ExitCode::SUCCESS),
         }
@@ -110,19 +133,46 @@ fn confirm_reclaim(is_confirmed: bool) -> Result<()> {
 
 /// Asks for confirmation before stopping the backup. A view of a restore point has no backup to lose, so it
 /// skips the prompt.
-fn confirm_stop(context: &CliContext) -> Result<()> {
+fn confirm_stop(context: &CliContext, no_download: bool) -> Result<()> {
     let store = context.store()?;
     let backup: BackupResponse =
         decode(&progress::send_request(&store, ControlRequest::Backup { request: BackupRequest::Status })?)?;
     let consequence = format!("the drive in {} would no longer have a backup", store.data.display());
+    let action = if no_download { "Give up all offloaded data" } else { "Download everything" };
     if backup.role == Role::View
-        || prompt::confirm(&format!(
-            "Download everything and stop backing up? Afterward, {consequence}. [y/N] "
-        ))?
+        || prompt::confirm(&format!("{action} and stop backing up? Afterward, {consequence}. [y/N] "))?
     {
         return Ok(());
     }
     Err(Error::invalid(consequence).with_hint("pass `--yes` to stop backing up"))
+}
+
+/// Tells the user to which time a drive was restored, and what a salvage could not recover. This goes to
+/// standard error, because standard output starts with the ready message.
+pub fn report_restore(store: &StoreSettings, restored: &RestoreReport, is_salvaged: bool) -> Result<()> {
+    let age = duration(Clock::system().now().secs().saturating_sub(restored.as_of.secs()).max(0) as u64);
+    eprintln!("Restored the drive as of {} ({age} ago)", to_local(&rfc3339(restored.as_of)));
+    if restored.is_index_lost {
+        eprintln!("Rebuilding the index, because the backup has lost a part of it");
+    }
+    if !is_salvaged {
+        return Ok(());
+    }
+    let mut fields = Fields::default();
+    fields.add_each("Lost", &restored.lost);
+    let damage = start::find_damage(store);
+    if let Ok((lost, scrubbed)) = &damage {
+        fields.add_each("Lost", lost.iter().filter(|name| !restored.lost.contains(name)));
+        fields.add_each("Damaged", &scrubbed.damaged);
+        if scrubbed.lost > 0 {
+            fields.add(
+                "Next",
+                "some changes to files and folders are lost: run `larder admin rebuild --accept-loss`",
+            );
+        }
+    }
+    eprint!("{fields}");
+    damage.map(drop)
 }
 
 /// Summarizes in one line how up to date the backup is.
@@ -141,8 +191,17 @@ pub fn summary(backup: &BackupResponse) -> String {
             let at = backup.view_of.as_deref().map_or_else(|| "an earlier time".to_owned(), to_local);
             format!("this is a view of the drive as of {at}; changes made here are not backed up")
         }
+        _ if backup.is_damaged() => {
+            let damage = match backup.lost_objects {
+                0 => "some files are intact neither on the disk nor in the backup".to_owned(),
+                lost => format!("the backup has lost {}", count(lost, "object")),
+            };
+            format!("damaged: {damage}; run `larder backup verify --quick`")
+        }
         _ if !backup.is_complete => format!("cannot be restored yet: {unsent} not uploaded"),
-        _ if backup.unsent_bytes == 0 => "up to date".to_owned(),
+        _ if backup.unsent_bytes == 0 && backup.error.is_some() => "failing".to_owned(),
+        Role::Primary if backup.unsent_bytes == 0 => "up to date".to_owned(),
+        Role::Unknown if backup.unsent_bytes == 0 => "not checked against the backup yet".to_owned(),
         // This is an upper bound, because the data directory does not record every small object that was
         // uploaded.
         Role::Unknown => format!("not checked against the backup yet: up to {unsent} not uploaded"),
@@ -194,9 +253,11 @@ fn format_status(backup: &BackupResponse) -> String {
     fields.to_string()
 }
 
-fn format_verify(response: VerifyResponse) -> String {
+fn format_verify(response: VerifyResponse, is_quick: bool) -> String {
     let mut fields = Fields::default();
     match response.damaged.len() as u64 {
+        0 if !response.is_intact() => fields.add("Result", "some files are damaged"),
+        0 if is_quick => fields.add("Result", "no object is missing; their contents were not read"),
         0 => fields.add("Result", "the backup is intact"),
         damaged => fields.add("Result", format!("{} damaged", count(damaged, "object"))),
     }
@@ -206,6 +267,7 @@ fn format_verify(response: VerifyResponse) -> String {
         fields.add("Repaired", format!("{} from the local disk", count(response.repaired, "object")));
     }
     fields.add_each("Damaged", &response.damaged);
+    fields.add_each("Files", &response.damaged_files);
     fields.to_string()
 }
 
@@ -227,7 +289,9 @@ fn format_drill(response: DrillResponse) -> String {
 
 fn format_stopped(response: BackupChangeResponse) -> String {
     let mut fields = Fields::default();
-    fields.add("Result", "the whole drive is on this disk, and is no longer backed up");
+    let drive = if response.damaged_files.is_empty() { "the whole drive" } else { "the rest of the drive" };
+    fields.add_each("Damaged", &response.damaged_files);
+    fields.add("Result", format!("{drive} is on this disk, and is no longer backed up"));
     fields.add("Fetched", size(response.fetched_bytes));
     fields.add(
         "Next",
@@ -271,18 +335,26 @@ mod tests {
         let failing = BackupResponse { lag_s: 600, unsent_bytes: 5 << 20, error, ..healthy };
         expect!["10 min 0 s behind: 5.0 MiB not uploaded: the store cannot be reached"]
             .assert_eq(&summary(&failing));
+        let rejected = BackupResponse { unsent_bytes: 0, ..failing };
+        expect!["failing: the store cannot be reached"].assert_eq(&summary(&rejected));
+        let emptied = BackupResponse { lost_objects: 3, error: None, ..rejected };
+        expect!["damaged: the bucket has lost 3 objects; run `larder backup verify --quick`"]
+            .assert_eq(&summary(&emptied));
     }
 
     #[test]
     fn verify_output() {
         let damaged = vec!["segments/7".into()];
-        let response = VerifyResponse { objects: 120, checked_bytes: 3 << 30, repaired: 2, damaged };
+        let damaged_files = vec!["/film".into()];
+        let response =
+            VerifyResponse { objects: 120, checked_bytes: 3 << 30, repaired: 2, damaged, damaged_files };
         expect![[r#"
             Result    1 object damaged
             Checked   3.0 GiB in 120 objects
             Repaired  2 objects from the local disk
             Damaged   segments/7
+            Files     /film
         "#]]
-        .assert_eq(&format_verify(response));
+        .assert_eq(&format_verify(response, false));
     }
 }

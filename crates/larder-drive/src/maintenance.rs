@@ -250,6 +250,13 @@ impl Maintenance {
         Ok(ScrubReport { stats, healed_chunks, damaged_chunks, damaged, recounted })
     }
 
+    /// Returns the files that use chunks which are already known to be damaged. Verifies nothing.
+    pub fn damaged_files(&self) -> Result<Vec<DamagedFile>> {
+        let nodes = self.nodes_using(&self.store.quarantined()?)?;
+        let file = |(project, id)| DamagedFile { project, path: self.display_path(project, id) };
+        Ok(nodes.into_iter().map(file).collect())
+    }
+
     /// Returns the nodes that use any of these chunks.
     fn nodes_using(&self, ids: &[ChunkId]) -> Result<Vec<(ProjectNumber, NodeId)>> {
         if ids.is_empty() {

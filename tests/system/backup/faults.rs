@@ -171,6 +171,71 @@ fn disk_corruption_is_repaired_from_the_backup() {
 }
 
 #[test]
+fn lost_objects_are_reported_and_do_not_trap_the_drive() {
+    let (bucket, objects) = bucket_in_memory();
+    let url = bucket.url("home");
+    let home = backup_env(&["--backup", &url, "--backup-local-size", "64MiB"]);
+    let film = Random::seeded().bytes(10 * MIB);
+    let server = home.start();
+    put(&mut server.client(), "film", &film);
+    let lose_offloaded = || {
+        backup(&home, "run");
+        backup(&home, "offload");
+        let size = |name: &String| objects.body(name).map_or(0, |body| body.len());
+        for name in objects.names("").iter().filter(|name| name.contains("log/") && size(name) > 3 * MIB) {
+            objects.remove(name);
+        }
+    };
+    lose_offloaded();
+    let read = server.client().send("GET", "/dav/home/film", &[], b"");
+    assert!(!read.is_ok_and(|response| response.body == film));
+    assert!(warnings(&mut server.client()).contains(&"backup_damaged".into()));
+    for command in [&["backup", "status"][..], &["doctor"], &["backup", "verify", "--quick"]] {
+        let output = home.run(command, TIMEOUT_SECS);
+        assert!(output.code() == 1 && output.stdout.contains("damaged"), "{output}");
+    }
+    put(&mut server.client(), "film", &film);
+    assert!(get(&mut server.client(), "film") == film);
+    backup(&home, "verify");
+    assert!(eventually(|| !warnings(&mut server.client()).contains(&"backup_damaged".into())));
+
+    lose_offloaded();
+    let rejected = home.run(&["backup", "stop", "--yes"], TIMEOUT_SECS);
+    assert!(rejected.code() == 1 && rejected.stderr.contains("--force"), "{rejected}");
+    let stopped = home.run(&["backup", "stop", "--yes", "--force"], TIMEOUT_SECS);
+    assert!(stopped.code() == 1 && stopped.stdout.contains("/film"), "{stopped}");
+    assert!(backup_status(&home).is_null());
+    put(&mut server.client(), "film", &film);
+    assert!(get(&mut server.client(), "film") == film);
+    server.stop();
+}
+
+#[test]
+fn restore_needs_salvage_to_skip_lost_data() {
+    let (bucket, objects) = bucket_in_memory();
+    let url = bucket.url("home");
+    let home = backup_env(&["--backup", &url, "--backup-interval", "1d"]);
+    let server = home.start();
+    put(&mut server.client(), "letter", b"before the damage");
+    backup(&home, "run");
+    put(&mut server.client(), "film", &Random::seeded().bytes(2 * MIB));
+    backup(&home, "run");
+    server.kill();
+    let size = |name: &String| objects.body(name).map_or(0, |body| body.len() as u64);
+    let largest = objects.names("").into_iter().max_by_key(size).expect("there are objects");
+    objects.flip_bit_in(&largest, size(&largest) / 2);
+
+    let rejected = backup_env(&[]).run(&[&SERVE[..], &["--restore-from", &url]].concat(), TIMEOUT_SECS);
+    assert!(rejected.code() == 1 && rejected.stderr.contains("--salvage"), "{rejected}");
+    let replacement = backup_env(&["--restore-from", &url, "--salvage"]);
+    let server = replacement.start();
+    assert_eq!(get(&mut server.client(), "letter"), b"before the damage");
+    let log = replacement.log();
+    assert!(log.contains("Restored the drive as of") && log.contains("Lost     log/"), "{log}");
+    server.stop();
+}
+
+#[test]
 fn stopping_the_backup_downloads_offloaded_data() {
     let (bucket, objects) = bucket_in_memory();
     let home = backup_env(&[])

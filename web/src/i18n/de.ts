@@ -418,6 +418,10 @@ export const features: FeatureTexts = {
         "Dateien sind beschädigt",
         "Ersetze sie, etwa durch eine frühere Version, und prüfe erneut. `larder admin scrub` nennt alle.",
       ],
+      backup_damaged: [
+        "Im Backup fehlen Daten",
+        "Führe `larder backup verify --quick` auf dem Server aus. Der Befehl repariert, was möglich ist, und nennt die Dateien, die du neu hochladen musst.",
+      ],
       incomplete_scrub: [
         "Die letzte Prüfung konnte nicht alles lesen oder reparieren",
         "Mache jetzt eine Sicherung, und teste die Festplatte. Das Protokoll des Servers sagt mehr.",

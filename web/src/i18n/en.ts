@@ -421,6 +421,10 @@ export const features = {
         "Files are damaged",
         "Upload them again or restore an earlier version, then run another check. `larder admin scrub` lists them all.",
       ],
+      backup_damaged: [
+        "The backup has lost data",
+        "Run `larder backup verify --quick` on the server. It repairs what it can, and lists the files to upload again.",
+      ],
       incomplete_scrub: [
         "The last check could not read or repair everything",
         "Back up now and test the disk. See the server log for details.",

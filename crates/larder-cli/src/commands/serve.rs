@@ -55,7 +55,11 @@ pub fn serve(context: &CliContext, options: &ServerOptions, mount: Option<MountP
     if context.config.should_restore(&options.backup) {
         // Restore before moving to the background, while the terminal can still prompt for the key.
         let confirm = |question: &str| prompt::confirm(&escape::line(question));
-        start::restore(&store, &backup, at, prompt::backup_key, confirm)?;
+        if let Some(restored) = start::restore(&store, &backup, at, prompt::backup_key, confirm)? {
+            crate::backup::report_restore(&store, &restored, backup.should_salvage)?;
+        }
+    } else if backup.should_salvage {
+        return Err(Error::invalid("--salvage requires --restore-from"));
     } else if at.is_some() {
         return Err(Error::invalid("--at requires --restore-from"));
     }

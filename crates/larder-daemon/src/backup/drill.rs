@@ -101,6 +101,10 @@ fn restore_and_check(
     report_step("Restoring");
     let restored =
         restore(&settings.data, &log_deps(settings)?, &backup.deps, RestoreMode::Inspect { at: None })?;
+    if restored.is_index_lost {
+        let message = "the backup has lost a part of the index, so a restore would have to rebuild it";
+        return Err(Error::corrupt(message).with_hint("run `larder backup verify`"));
+    }
     let opened = OpenDrive::open(settings)?;
     let mut response = DrillResponse {
         as_of: rfc3339(restored.as_of),

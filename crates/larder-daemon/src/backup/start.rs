@@ -10,12 +10,13 @@ use crate::config::backup_record::{
     BackupRecord, DriveBackup, KEY_FILE, PointInTimeView, missing_credentials_error,
 };
 use crate::config::key_file::read_key;
-use crate::drive::open_drive::{log_deps, prepare_directory};
+use crate::control::store::ScrubResponse;
+use crate::drive::open_drive::{OpenDrive, log_deps, prepare_directory};
 use crate::time;
 use larder_core::{Error, ErrorKind, Result, hex};
 use larder_drive::Clock;
 use larder_store::log::LogDeps;
-use larder_store::log::backup::{self, BackupDeps, ObjectStore, RestoreMode, Standby, has_backup};
+use larder_store::log::backup::{self, BackupDeps, ObjectStore, RestoreMode, RestoreReport, Standby, has_backup};
 use std::path::Path;
 
 /// Returns the drive's backup, if it already has one or `config` adds one, and saves its settings in the data
@@ -54,14 +55,16 @@ pub fn prepare(store: &StoreSettings, config: &BackupConfig) -> Result<Option<Dr
 }
 
 /// Restores the backup into an empty data directory, or creates a point-in-time view if `at` is given. Does
-/// nothing if the directory has already been restored in the same way. Calls `prompt_for_key` if the settings
-/// do not include the key, and `confirm` with a question before it takes the backup away from another server.
+/// nothing and returns `None` if the directory has already been restored in the same way. Calls
+/// `prompt_for_key` if the settings do not include the key, and `confirm` with a question before it takes the
+/// backup away from another server.
 ///
 /// # Errors
 /// - `Invalid` if that is not confirmed, or if the backup belongs to a cluster.
 /// - `Exists` if the directory contains another drive.
 /// - `NotFound` if there is no backup, or no restore point for that time.
 /// - `Denied` if the key is wrong.
+/// - `Corrupt` if the backup has lost objects, unless the settings ask to salvage it.
 /// - `Unavailable` if the bucket is unreachable.
 pub fn restore(
     store: &StoreSettings,
@@ -69,7 +72,7 @@ pub fn restore(
     at: Option<&str>,
     prompt_for_key: impl FnOnce() -> Result<[u8; 32]>,
     confirm: impl FnOnce(&str) -> Result<bool>,
-) -> Result<()> {
+) -> Result<Option<RestoreReport>> {
     let data = &store.data;
     let saved = BackupRecord::read(data)?;
     let url = url(config, saved.as_ref()).ok_or_else(|| Error::invalid("--restore-from needs a URL"))?;
@@ -83,7 +86,7 @@ pub fn restore(
                 Err(occupied_error(&format!("shows the drive as it was at {}", time::to_local(&view.as_of))))
             }
             None if at.is_some() => Err(occupied_error("contains the live drive")),
-            _ => Ok(()),
+            _ => Ok(None),
         };
     }
     let mode = match at {
@@ -99,7 +102,8 @@ pub fn restore(
         check_takeover(data, &deps, &backup, confirm).map_err(|error| error.context(&record.url))?;
     }
     prepare_directory(data)?;
-    let restored = backup::restore(data, &deps, &backup, mode).map_err(|error| match error.kind() {
+    let restore = if config.should_salvage { backup::salvage } else { backup::restore };
+    let restored = restore(data, &deps, &backup, mode).map_err(|error| match error.kind() {
         ErrorKind::Exists if data.join(KEY_FILE).exists() => {
             Error::exists(format!("{} already contains a drive, and its backup was stopped", data.display()))
                 .with_hint(
@@ -112,12 +116,21 @@ pub fn restore(
         }
         _ => error.context(&record.url),
     })?;
-    if at.is_none() {
-        let as_of = time::to_local(&time::rfc3339(restored.as_of));
-        tracing::warn!(as_of, "drive restored; later changes are missing");
-    }
     record.view = at.map(|at| PointInTimeView { asked: at.to_owned(), as_of: time::rfc3339(restored.as_of) });
-    record.save(data)
+    record.save(data).map(|()| Some(restored))
+}
+
+/// Checks a drive that has just been salvaged. Returns the lost objects that the restore itself did not need,
+/// and the result of a scrub, which lists the damaged files.
+pub fn find_damage(store: &StoreSettings) -> Result<(Vec<String>, ScrubResponse)> {
+    let opened = OpenDrive::open(store)?;
+    let check = || {
+        let verified = opened.store.backup().map(|backup| backup.verify_quickly(&mut |_| ())).transpose()?;
+        let scrubbed = opened.maintenance.scrub(None, &|_| (), &|_, _| ())?;
+        Ok((verified.unwrap_or_default().damaged, ScrubResponse::new(&opened, scrubbed)))
+    };
+    let damage = check();
+    opened.close().and(damage)
 }
 
 /// Checks that a restore may take the backup away from the server that made it. The user always has to

@@ -64,6 +64,10 @@ pub struct BackupResponse {
     pub oldest: Option<String>,
     /// The error from the last backup attempt, if it failed.
     pub error: Option<String>,
+    /// The number of objects that were found missing or damaged, and have not been repaired.
+    pub lost_objects: u64,
+    /// True if some files are intact neither on the disk nor in the backup.
+    pub has_damaged_files: bool,
     /// Estimated monthly storage cost, at [`USD_PER_GIB_MONTH`]. `None` for a directory.
     pub storage_usd: Option<f64>,
     /// Estimated monthly request cost if there are small changes around the clock, at
@@ -118,6 +122,8 @@ impl BackupResponse {
             local_bytes: status.local_bytes,
             oldest: status.oldest_restore_point.map(rfc3339),
             error: status.error,
+            lost_objects: status.lost_objects.len() as u64,
+            has_damaged_files: status.has_lost_chunks,
             storage_usd: is_billed.then_some(stored_gib * USD_PER_GIB_MONTH),
             requests_usd: is_billed.then_some(puts_per_month * USD_PER_THOUSAND_PUTS / 1000.0),
         })
@@ -128,9 +134,19 @@ impl BackupResponse {
         matches!(self.role, Role::Unknown | Role::Primary) && self.lag_s > self.interval_s + LATE_THRESHOLD_S
     }
 
+    /// Returns true if uploads are failing or late.
+    pub fn is_behind(&self) -> bool {
+        self.error.is_some() || self.is_late()
+    }
+
+    /// Returns true if the backup is known to lack data that was uploaded to it.
+    pub fn is_damaged(&self) -> bool {
+        self.lost_objects > 0 || self.has_damaged_files
+    }
+
     /// Returns true if the backup is healthy and needs no attention from an admin.
     pub fn is_healthy(&self) -> bool {
-        self.role != Role::Replaced && self.error.is_none() && !self.is_late()
+        self.role != Role::Replaced && !self.is_behind() && !self.is_damaged()
     }
 }
 

@@ -38,6 +38,8 @@ pub struct BackupConfig {
     pub may_take_over: bool,
     /// Where the server is about to mount its drive, which must not contain the backup.
     pub mount_point: Option<PathBuf>,
+    /// True if a restore may do without objects that the backup has lost.
+    pub should_salvage: bool,
 }
 
 impl Config {
@@ -83,6 +85,7 @@ impl Config {
             is_shared: false,
             may_take_over: options.take_over.or(file.take_over).unwrap_or(false),
             mount_point: None,
+            should_salvage: options.salvage,
         })
     }
 

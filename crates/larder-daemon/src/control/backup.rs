@@ -1,13 +1,14 @@
 //! Implements `larder backup status` and the other backup commands. Their responses never contain secrets.
 
 use super::protocol::{BackupRequest, encode};
+use super::store::damaged_paths;
 use crate::backup::drill::drill;
 use crate::backup::status::BackupResponse;
 use crate::config::backup_record::BackupRecord;
 use crate::drive::open_drive::OpenDrive;
 use larder_core::{Error, Result};
 use larder_drive::maintenance::TaskProgress;
-use larder_store::log::backup::LogBackup;
+use larder_store::log::backup::{AcceptedLoss, LogBackup};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -23,6 +24,15 @@ pub struct VerifyResponse {
     pub damaged: Vec<String>,
     /// Number of objects that were re-uploaded from the local disk.
     pub repaired: u64,
+    /// The files that neither the disk nor the backup has intact.
+    pub damaged_files: Vec<String>,
+}
+
+impl VerifyResponse {
+    /// Returns true if no damage remains.
+    pub fn is_intact(&self) -> bool {
+        self.damaged.is_empty() && self.damaged_files.is_empty()
+    }
 }
 
 /// The response to `larder backup offload`, `prune` and `stop`.
@@ -35,6 +45,8 @@ pub struct BackupChangeResponse {
     pub deleted_objects: u64,
     /// Offloaded bytes that `stop` downloaded back to the local disk.
     pub fetched_bytes: u64,
+    /// The files that are damaged after `stop`.
+    pub damaged_files: Vec<String>,
 }
 
 /// Executes a backup command. Blocks until it completes.
@@ -58,7 +70,7 @@ pub fn execute(opened: &OpenDrive, request: BackupRequest, progress: &dyn Fn(Tas
             report_step("Sending");
             encode(backup.reclaim().map(|()| BackupResponse::read(opened)))
         }
-        BackupRequest::Verify => encode(verify(backup, progress)),
+        BackupRequest::Verify { quick } => encode(verify(opened, backup, quick, progress)),
         BackupRequest::Drill => encode(match drill(opened.settings(), drive_backup, progress) {
             // The drill ran out of disk space, so offload as much as possible and retry. Automatic offloading
             // keeps only a sixteenth of a small disk free, which is less than the drill needs.
@@ -80,20 +92,34 @@ pub fn execute(opened: &OpenDrive, request: BackupRequest, progress: &dyn Fn(Tas
             let deleted_objects = backup.delete_expired(force)?;
             encode(Ok(BackupChangeResponse { deleted_objects, ..unchanged }))
         }
-        BackupRequest::Stop => {
+        BackupRequest::Stop { force, no_download } => {
+            let loss = match (force, no_download) {
+                (false, _) => AcceptedLoss::Nothing,
+                (true, false) => AcceptedLoss::LostObjects,
+                (true, true) => AcceptedLoss::AllOffloaded,
+            };
             let mut fetched_bytes = 0;
-            backup.detach(&mut progress_counter("Fetching", &mut fetched_bytes, 0, progress))?;
+            backup.detach_with(loss, &mut progress_counter("Fetching", &mut fetched_bytes, 0, progress))?;
             opened.mark_backup_stopped();
             BackupRecord::remove(opened.data())?;
-            encode(Ok(BackupChangeResponse { fetched_bytes, ..unchanged }))
+            let damaged_files = damaged_paths(opened, opened.maintenance.damaged_files()?);
+            let fetched_bytes = if no_download { 0 } else { fetched_bytes };
+            encode(Ok(BackupChangeResponse { fetched_bytes, damaged_files, ..unchanged }))
         }
     }
 }
 
-fn verify(backup: &LogBackup, progress: &dyn Fn(TaskProgress)) -> Result<VerifyResponse> {
-    let report =
-        backup.verify(&mut progress_counter("Verifying", &mut 0, backup.status().current_bytes, progress))?;
+fn verify(
+    opened: &OpenDrive,
+    backup: &LogBackup,
+    is_quick: bool,
+    progress: &dyn Fn(TaskProgress),
+) -> Result<VerifyResponse> {
+    let mut done = 0;
+    let throttle = &mut progress_counter("Verifying", &mut done, backup.status().current_bytes, progress);
+    let report = if is_quick { backup.verify_quickly(throttle) } else { backup.verify(throttle) }?;
     Ok(VerifyResponse {
+        damaged_files: damaged_paths(opened, opened.maintenance.damaged_files()?),
         objects: report.objects,
         checked_bytes: report.bytes,
         damaged: report.damaged,

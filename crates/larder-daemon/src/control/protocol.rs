@@ -206,7 +206,10 @@ pub enum BackupRequest {
     /// Back up all pending changes now.
     Run,
     /// Check the objects in the bucket, and re-upload damaged ones from the local disk where possible.
-    Verify,
+    Verify {
+        /// Whether to read only the end of each object.
+        quick: bool,
+    },
     /// Test the backup by restoring it into a temporary directory and reading a sample of files.
     Drill,
     /// Offload backed-up data from the local disk.
@@ -219,7 +222,12 @@ pub enum BackupRequest {
     /// Take the backup back from a server that was restored from it.
     Reclaim,
     /// Download all offloaded data and stop backing up. The objects in the bucket are kept.
-    Stop,
+    Stop {
+        /// Whether to give up the data in objects that are missing or damaged.
+        force: bool,
+        /// Whether to give up all offloaded data, without contacting the bucket.
+        no_download: bool,
+    },
 }
 
 impl From<StoreRequest> for ControlRequest {

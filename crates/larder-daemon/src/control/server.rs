@@ -147,7 +147,7 @@ impl CommandState {
         match request {
             _ if self.gate.is_none() || bypasses_lease_gate(&request) => Ok(request),
             ControlRequest::Mount { .. } => Err(instance_lock::mounts_unsupported_error()),
-            ControlRequest::Backup { request: BackupRequest::Stop } => {
+            ControlRequest::Backup { request: BackupRequest::Stop { .. } } => {
                 Err(Error::invalid("cannot stop the backup of a drive in a cluster"))
             }
             _ => self.wait_for_lease().await.map(|()| request),

@@ -140,15 +140,7 @@ impl ScrubResponse {
     /// Builds the response from the report of a scrub of `opened`.
     pub fn new(opened: &OpenDrive, scrubbed: ScrubReport) -> Self {
         let ScrubReport { stats, healed_chunks, damaged_chunks, damaged, recounted } = scrubbed;
-        let mut project_names = BTreeMap::new();
-        let path = |DamagedFile { project, path }| {
-            if project == ProjectNumber::HOME {
-                return path;
-            }
-            let name = project_names.entry(project).or_insert_with(|| project_name(opened, project));
-            format!("{name}:{path}")
-        };
-        let damaged = damaged.into_iter().map(path).collect();
+        let damaged = damaged_paths(opened, damaged);
         Self {
             chunks: stats.chunks,
             checked_bytes: stats.bytes,
@@ -191,6 +183,19 @@ impl From<RebuildReport> for RebuildResponse {
         let took_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
         Self { chunks, took_ms, recounted: usage_correction(recounted) }
     }
+}
+
+/// Returns the paths of damaged files, in the format of [`ScrubResponse::damaged`].
+pub fn damaged_paths(opened: &OpenDrive, damaged: Vec<DamagedFile>) -> Vec<String> {
+    let mut project_names = BTreeMap::new();
+    let path = |DamagedFile { project, path }| {
+        if project == ProjectNumber::HOME {
+            return path;
+        }
+        let name = project_names.entry(project).or_insert_with(|| project_name(opened, project));
+        format!("{name}:{path}")
+    };
+    damaged.into_iter().map(path).collect()
 }
 
 /// Returns the name of a project, or its number if the name cannot be read.

@@ -18,14 +18,14 @@ use crate::drive::mounts::parse_options;
 use crate::remote::project_url::ProjectUrl;
 use crate::remote::session::{MirrorDeps, MirrorSettings, RemoteSession};
 use larder_backends::postgres::PrimaryLease;
-use larder_core::{Error, ErrorKind, ProjectNumber, Result};
+use larder_core::{Error, ErrorKind, ProjectNumber, Result, Timestamp};
 use larder_drive::maintenance::{GcReport, Maintenance, ScrubReport, TaskProgress};
 use larder_drive::{Clock, Drive, DriveDeps, DriveSettings};
 use larder_policy::Rate;
 use larder_server::lease_gate::LeaseGate;
 use larder_services::{Services, ServicesDeps, ServicesSettings};
 use larder_store::catalog::HostedContent;
-use larder_store::log::backup::LogBackup;
+use larder_store::log::backup::{LogBackup, TrustedTime};
 use larder_store::log::{self, LogStore};
 use larder_store::{Capacity, CapacityStore, KvCatalog, ProjectStore, Projects};
 use larder_sync::PublishSettings;
@@ -127,6 +127,9 @@ impl OpenDrive {
         let drive = maintenance.drive.clone();
         if let Err(error) = drive.retention().record_time() {
             tracing::debug!(%error, "failed to record the start time");
+        }
+        if let Some((backup, DriveBackup { deps, .. })) = store.backup().zip(settings.backup.as_ref()) {
+            backup.set_trusted_clock(trusted_clock(&drive, deps.settings.retention_ns));
         }
         let services = Mutex::default();
         let backup_sender = Mutex::default();
@@ -417,6 +420,19 @@ pub fn log_deps(settings: &StoreSettings) -> Result<log::LogDeps> {
     let key = settings.encryption_key.as_ref().map(|file| read_key(file, "--encryption-key")).transpose()?;
     let boot_id = std::fs::read_to_string(BOOT_ID_PATH).unwrap_or_default().trim().to_string();
     Ok(log::LogDeps { boot_id, random: crate::random::fill, key, trace: None })
+}
+
+/// Returns the clock by which restore points expire after `retention_ns`. It is the clock of the history.
+fn trusted_clock(drive: &Arc<Drive>, retention_ns: i64) -> impl Fn() -> TrustedTime + Send + Sync + use<> {
+    // The drive owns the store, which owns this clock.
+    let drive = Arc::downgrade(drive);
+    move || match drive.upgrade() {
+        Some(drive) => TrustedTime {
+            earliest: drive.retention().accepted_now_for(retention_ns),
+            latest: drive.retention().known_now().max(drive.now()),
+        },
+        None => TrustedTime { earliest: Timestamp(0), latest: Clock::system().now() },
+    }
 }
 
 /// Opens the store, along with its backup if it has one.

@@ -132,10 +132,12 @@ impl Metrics {
 
 fn register_backup(registry: &mut Registry, status: &BackupStatus) {
     let is_replaced = matches!(status.role, BackupRole::Replaced { .. });
+    let is_damaged = status.has_lost_chunks || !status.lost_objects.is_empty();
     let lag_s = u64::try_from(status.lag_ns / 1_000_000_000).unwrap_or(0);
     for (name, help, value) in [
         ("backup_complete", "1 if the drive can be restored from its backup", status.is_complete.into()),
         ("backup_failing", "1 if the last backup attempt failed", status.error.is_some().into()),
+        ("backup_damaged", "1 if the backup has lost data", is_damaged.into()),
         ("backup_replaced", "1 if another server has taken over the drive", is_replaced.into()),
         ("backup_lag_seconds", "Age of the oldest change that is not backed up yet", lag_s),
         ("backup_unsent_bytes", "Bytes that are not backed up yet", status.unsent_bytes),

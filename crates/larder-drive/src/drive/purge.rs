@@ -94,6 +94,11 @@ impl Retention {
         self.check_clock().0
     }
 
+    /// Like [`Retention::accepted_now`], for something that has its own retention period of `retention_ns`.
+    pub fn accepted_now_for(&self, retention_ns: i64) -> Timestamp {
+        self.known_time.compare(retention_ns).0
+    }
+
     /// Returns the accepted time, or known time if the clock is behind. Base expiry times on this value,
     /// because an expiry computed from a clock that is behind would pass as soon as the clock is corrected.
     pub fn known_now(&self) -> Timestamp {

@@ -56,6 +56,8 @@ pub enum HealthWarning {
     MissingSegments,
     /// The last scrub found damaged files.
     DamagedFiles,
+    /// The backup has lost objects, or files that the disk does not have either.
+    BackupDamaged,
     /// The last scrub could not check some data, or could not repair damaged metadata.
     IncompleteScrub,
     /// Applications wrote files through a mount on the server, and there is no space to store them.

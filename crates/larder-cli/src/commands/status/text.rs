@@ -374,6 +374,7 @@ mod tests {
             used_bytes: 3 << 30,
             available_bytes: 200 << 30,
             backup: Some(larder_daemon::backup::status::BackupResponse {
+                role: larder_daemon::backup::status::Role::Primary,
                 is_complete: true,
                 ..Default::default()
             }),
