@@ -111,8 +111,8 @@ impl BackupCommand {
             Self::Status if !decode::<BackupResponse>(&response)?.is_healthy() => Ok(ExitCode::FAILURE),
             Self::Run if decode::<BackupResponse>(&response)?.is_damaged() => Ok(ExitCode::FAILURE),
             Self::Verify { .. } if !decode::<VerifyResponse>(&response)?.is_intact() => {
-                let hint = "upload the damaged files again, or put the objects back and run `larder admin scrub`; \
-                     then verify again";
+                let hint = "upload the damaged files again, or put the objects back and run `larder admin \
+                     scrub`; then verify again";
                 Err(Error::corrupt("the backup is damaged").with_hint(hint))
             }
             Self::Stop { .. } if !decode::<BackupChangeResponse>(&response)?.damaged_files.is_empty() => {

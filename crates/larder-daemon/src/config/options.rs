@@ -239,7 +239,8 @@ pub struct BackupOptions {
     /// 2h for two hours ago. This does not affect the backup or the running server
     #[arg(long, value_name = "TIME")]
     pub at: Option<String>,
-    /// With --restore-from, restore what is left even if the backup has lost objects, and list what is missing
+    /// With --restore-from, restore what is left even if the backup has lost objects, and list what is
+    /// missing
     #[arg(long)]
     pub salvage: bool,
 }

@@ -142,8 +142,8 @@ impl LogBackup {
         self.context.trusted_clock.get_or_init(|| Box::new(clock));
     }
 
-    /// Runs any work that is due: uploading, offloading, a weekly check of all objects, and a daily pruning of
-    /// expired objects. The caller drives the schedule and should call this every second. Returns early if
+    /// Runs any work that is due: uploading, offloading, a weekly check of all objects, and a daily pruning
+    /// of expired objects. The caller drives the schedule and should call this every second. Returns early if
     /// the thread's work is canceled.
     pub fn tick(&self) -> Result<()> {
         loop {
@@ -355,8 +355,8 @@ impl LogBackup {
             let hint = "upload the damaged files again, or pass --force to stop without them";
             return Err(primaries::lost_error(&lost).with_hint(hint));
         }
-        // Holes may remain, and recovery would take one after the checkpoint for the end of the log. The first
-        // checkpoint may only complete an earlier one that had failed.
+        // Holes may remain, and recovery would take one after the checkpoint for the end of the log. The
+        // first checkpoint may only complete an earlier one that had failed.
         if self.has_offloaded() {
             self.context.engine.checkpoint()?;
             self.context.engine.checkpoint()?;

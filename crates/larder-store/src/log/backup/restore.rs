@@ -65,8 +65,8 @@ impl Losses {
     fn add(&self, names: &[String]) -> Result<()> {
         if !names.is_empty() && !self.are_accepted {
             return Err(primaries::lost_error(names).with_hint(
-                "if the original server still runs, run `larder backup verify` there; otherwise add --salvage \
-                 to restore what is left",
+                "if the original server still runs, run `larder backup verify` there; otherwise add \
+                 --salvage to restore what is left",
             ));
         }
         self.names.lock().extend(names.iter().cloned());
@@ -168,8 +168,8 @@ fn restore_with(
     Ok(RestoreReport { as_of, received_bytes: objects.traffic().received_bytes, lost, is_index_lost })
 }
 
-/// Ends a salvaged log with a segment that holds an empty batch. Otherwise recovery would take a damaged range
-/// at the end of the log for a torn write, and would reuse its positions.
+/// Ends a salvaged log with a segment that holds an empty batch. Otherwise recovery would take a damaged
+/// range at the end of the log for a torn write, and would reuse its positions.
 fn append_empty_segment(disk: &Disk, target: &BackupManifest) -> Result<()> {
     let format = Format { store_id: target.store_id };
     let number = target.end.position.segment() + 1;

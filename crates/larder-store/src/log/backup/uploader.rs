@@ -27,12 +27,13 @@ const UPLOAD_MARGIN_NS: i64 = 3 * SECOND_NS;
 /// With a WAL tail, an upload starts as soon as this many bytes are pending, because a failover has to read
 /// them from the database.
 const TAIL_UPLOAD_THRESHOLD_BYTES: u64 = 64 << 20;
-/// The primary looks for its own epoch marker once per this many backup intervals, to notice an emptied bucket.
+/// The primary looks for its own epoch marker once per this many backup intervals, to notice an emptied
+/// bucket.
 const INTERVALS_PER_MARKER_CHECK: i64 = 5;
 /// Restore points older than this are thinned out to one per hour.
 const THINNING_AGE_NS: i64 = DAY_NS;
-/// Thinning starts a pruning round only for this many restore points. Each round leaves one behind, which must
-/// not wake the disk of an idle server the next day.
+/// Thinning starts a pruning round only for this many restore points. Each round leaves one behind, which
+/// must not wake the disk of an idle server the next day.
 const MIN_THINNED: usize = 8;
 /// The maximum total size of the deltas after a manifest. Their bytes are uploaded again with the next one.
 const MAX_DELTA_BYTES: usize = 1 << 20;
@@ -682,8 +683,8 @@ impl Uploader {
         Ok(names.len() as u64)
     }
 
-    /// Checks that this epoch's marker still exists. If it is lost, writes it again and requests a check of all
-    /// objects, because the whole bucket may have been emptied.
+    /// Checks that this epoch's marker still exists. If it is lost, writes it again and requests a check of
+    /// all objects, because the whole bucket may have been emptied.
     fn check_own_marker(&mut self) -> Result<()> {
         let BackupContext { engine, remote, backup, .. } = &*self.context.clone();
         let name = primaries::marker_name(self.last_epoch);

@@ -117,7 +117,8 @@ impl Check {
             report.repaired += report.damaged.extract_if(.., |name| !needed.contains(name)).count() as u64;
         }
         if is_primary {
-            // A damaged backup is checked again after a restart, which brings the damage back into the status.
+            // A damaged backup is checked again after a restart, which brings the damage back into the
+            // status.
             let time = report.damaged.is_empty().then(|| (context.backup.now)());
             remote.objects.put(LAST_CHECK, &manifest::encode(&(remote.local().token, time)))?;
         }
