@@ -61,7 +61,7 @@ pub enum BackupCommand {
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
-        /// Stop even if the bucket has lost offloaded data, and list the damaged files
+        /// Stop even if the backup has lost offloaded data, and list the damaged files
         #[arg(long)]
         force: bool,
         /// With --force, give up all offloaded data, because the bucket is gone for good
@@ -338,7 +338,7 @@ mod tests {
         let rejected = BackupResponse { unsent_bytes: 0, ..failing };
         expect!["failing: the store cannot be reached"].assert_eq(&summary(&rejected));
         let emptied = BackupResponse { lost_objects: 3, error: None, ..rejected };
-        expect!["damaged: the bucket has lost 3 objects; run `larder backup verify --quick`"]
+        expect!["damaged: the backup has lost 3 objects; run `larder backup verify --quick`"]
             .assert_eq(&summary(&emptied));
     }
 
