@@ -1,10 +1,9 @@
 //! The entry point of the child process that decodes an image.
 
-use crate::process::PROCESS_NAME;
+use crate::process::{CANNOT_START, PROCESS_NAME};
 use crate::tool::ExternalTool;
 use crate::{ThumbnailSize, render, sandbox};
-use std::error::Error;
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::process::ExitCode;
 
 /// Generates a thumbnail if this process was spawned for that purpose, and returns `None` otherwise. A binary
@@ -18,20 +17,20 @@ pub fn decoder() -> Option<ExitCode> {
     if let Some(tool) = ExternalTool::for_task(&task) {
         // This returns only if the tool could not be executed.
         drop(tool.exec());
-        return Some(ExitCode::FAILURE);
+        return Some(CANNOT_START.into());
     }
-    let size = task.to_str().and_then(|text| text.parse().ok());
-    let succeeded =
-        size.and_then(ThumbnailSize::from_pixels).is_some_and(|size| thumbnail_from_stdin(size).is_ok());
-    Some(if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let size = task.to_str().and_then(|text| text.parse().ok()).and_then(ThumbnailSize::from_pixels);
+    Some(size.and_then(|size| thumbnail_from_stdin(size).ok()).unwrap_or(CANNOT_START.into()))
 }
 
-fn thumbnail_from_stdin(size: ThumbnailSize) -> Result<(), Box<dyn Error>> {
+/// Returns `ExitCode::FAILURE` if the content cannot be decoded, and an error if the machine is at fault.
+fn thumbnail_from_stdin(size: ThumbnailSize) -> io::Result<ExitCode> {
     // Lower the priority, because other work matters more.
     let _ = rustix::process::nice(10);
     let mut content = Vec::new();
-    std::io::stdin().lock().read_to_end(&mut content)?;
+    io::stdin().lock().read_to_end(&mut content)?;
     sandbox::enter_for_decoder()?;
-    std::io::stdout().write_all(&render::thumbnail(&content, size)?)?;
-    Ok(())
+    let Ok(thumbnail) = render::thumbnail(&content, size) else { return Ok(ExitCode::FAILURE) };
+    io::stdout().write_all(&thumbnail)?;
+    Ok(ExitCode::SUCCESS)
 }

@@ -48,6 +48,7 @@ use bytes::Bytes;
 use cache::ThumbnailCache;
 use larder_core::{Result, hex, stop};
 use parking_lot::{Condvar, Mutex};
+use std::collections::HashSet;
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -56,6 +57,8 @@ use tool::ExternalTool;
 /// The maximum size of an image to decode, in bytes. The child process needs memory for both the file and its
 /// pixels.
 const MAX_IMAGE_BYTES: u64 = 64 << 20;
+/// The maximum number of undecodable contents that are remembered. On overflow, all are forgotten.
+const MAX_UNDECODABLE: usize = 20_000;
 /// How often a request that is waiting for a CPU checks whether it has been canceled.
 const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -117,6 +120,9 @@ pub trait ThumbnailSource {
 pub struct Thumbnails {
     cache: ThumbnailCache,
     cipher: Box<dyn ThumbnailCipher>,
+    /// The digests of contents that a decoder has rejected. They are not stored on disk, because a tool reports
+    /// a missing codec or a lack of threads in the same way as corrupt content.
+    undecodable: Mutex<HashSet<[u8; 16]>>,
     /// The number of CPUs available for decoding.
     free_cpus: Mutex<usize>,
     cpu_released: Condvar,
@@ -135,6 +141,7 @@ impl Thumbnails {
         Self {
             cache: ThumbnailCache::new(folder),
             cipher,
+            undecodable: Mutex::default(),
             free_cpus: Mutex::new(free_cpus),
             cpu_released: Condvar::new(),
         }
@@ -144,13 +151,17 @@ impl Thumbnails {
     /// cannot be decoded or is too large. May block for up to a minute on a busy machine.
     ///
     /// # Errors
-    /// Errors from reading the content, and from [`larder_core::stop::check`].
+    /// `Unavailable` if the decoder could not start or was killed; errors from reading the content, and from
+    /// [`larder_core::stop::check`].
     pub fn get(&self, content: &dyn ThumbnailSource, size: ThumbnailSize) -> Result<Option<Vec<u8>>> {
         let name = format!("{}-{}", hex::encode(&content.digest()), size.pixels());
         if let Some(ciphertext) = self.cache.read(&name)
             && let Some(cached) = self.cipher.decrypt(&name, ciphertext)?
         {
-            return Ok(Some(cached).filter(|cached| !cached.is_empty()));
+            return Ok(Some(cached));
+        }
+        if self.undecodable.lock().contains(&content.digest()) {
+            return Ok(None);
         }
         let first_bytes = content.read(0)?;
         let is_image = render::is_supported(&first_bytes) && content.size_bytes() <= MAX_IMAGE_BYTES;
@@ -166,9 +177,15 @@ impl Thumbnails {
                 Some(None) => None,
             }
         };
-        // Cache a failure as an empty entry, so that a corrupt image is attempted only once.
-        let ciphertext = self.cipher.encrypt(&name, thumbnail.as_deref().unwrap_or_default())?;
-        self.cache.write(&name, &ciphertext);
+        if let Some(thumbnail) = &thumbnail {
+            self.cache.write(&name, &self.cipher.encrypt(&name, thumbnail)?);
+        } else {
+            let mut undecodable = self.undecodable.lock();
+            if undecodable.len() >= MAX_UNDECODABLE {
+                undecodable.clear();
+            }
+            undecodable.insert(content.digest());
+        }
         Ok(thumbnail)
     }
 

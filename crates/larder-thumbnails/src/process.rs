@@ -4,13 +4,22 @@
 
 use crate::{ThumbnailSize, ThumbnailSource};
 use larder_core::{Error, Result, stop};
-use std::io::{Read, Write};
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
+use std::io::{self, Read, Write};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 /// The `argv[0]` by which the child process recognizes its role.
 pub(crate) const PROCESS_NAME: &str = "larder-thumbnail";
+/// The exit status of a child process that cannot enter its sandbox or execute its tool. The dynamic linker
+/// uses the same status for a missing library.
+pub(crate) const CANNOT_START: u8 = 127;
 
+/// The wall clock limit of a child process. It is higher than the CPU limit because the process may have to
+/// wait for a CPU on a busy machine.
+const TIME_LIMIT: Duration = Duration::from_secs(60);
 /// The maximum output read from a child process, in bytes. A PNG of 1024 by 1024 pixels can be up to 8 MiB.
 const MAX_OUTPUT_BYTES: u64 = 16 << 20;
 
@@ -33,8 +42,10 @@ pub(crate) fn command(task: &str) -> Command {
     command
 }
 
-/// Returns a thumbnail of the image that `write_input` writes, or `None` if the child process could not
-/// generate one.
+/// Returns a thumbnail of the image that `write_input` writes, or `None` if the image cannot be decoded.
+///
+/// # Errors
+/// Errors from `write_input` and [`collect_output`].
 pub(crate) fn generate(
     size: ThumbnailSize,
     write_input: impl FnOnce(&mut dyn Write) -> Result<()>,
@@ -68,16 +79,77 @@ pub(crate) fn write(bytes: &[u8], to: &mut dyn Write) -> Result<()> {
     to.write_all(bytes).map_err(|e| Error::io("making a thumbnail", e))
 }
 
-/// Collects a child process's output until it exits. Returns `None` if the process fails or writes nothing.
-pub(crate) fn collect_output(mut decoder: DecoderProcess) -> Result<Option<Vec<u8>>> {
-    let to_error = |e| Error::io("making a thumbnail", e);
-    let mut bytes = Vec::new();
-    let stdout = decoder.0.stdout.take().expect("stdout is piped");
-    // If the process writes more than the limit, it fails, because the pipe is closed.
-    stdout.take(MAX_OUTPUT_BYTES).read_to_end(&mut bytes).map_err(to_error)?;
-    let status = decoder.0.wait().map_err(to_error)?;
+/// Collects a child process's output until it exits. Returns `None` if the process rejects the content.
+///
+/// # Errors
+/// `Unavailable` if the process could not start or was killed, which says nothing about the content.
+pub(crate) fn collect_output(decoder: DecoderProcess) -> Result<Option<Vec<u8>>> {
+    collect_within(decoder, TIME_LIMIT)
+}
+
+fn collect_within(mut decoder: DecoderProcess, time_limit: Duration) -> Result<Option<Vec<u8>>> {
+    let (bytes, status) = wait(&mut decoder.0, time_limit).map_err(|e| Error::io("making a thumbnail", e))?;
+    if status.code() == Some(CANNOT_START.into()) {
+        tracing::warn!("thumbnail decoder cannot start; check that the server may use seccomp and Landlock");
+        return Err(Error::unavailable("the thumbnail decoder cannot start"));
+    }
+    if matches!(status.signal(), Some(libc::SIGKILL | libc::SIGTERM | libc::SIGINT | libc::SIGSYS)) {
+        tracing::warn!(%status, "thumbnail decoder was killed");
+        return Err(Error::unavailable("the thumbnail decoder was killed"));
+    }
     if !status.success() {
         tracing::debug!(%status, "no thumbnail for this content");
     }
     Ok(Some(bytes).filter(|bytes| status.success() && !bytes.is_empty()))
+}
+
+/// Returns the output and exit status of a process, which is killed after `time_limit`. The timer runs in the
+/// parent, where a compromised decoder cannot cancel it.
+fn wait(child: &mut Child, time_limit: Duration) -> io::Result<(Vec<u8>, ExitStatus)> {
+    let pid = Pid::from_child(child);
+    let stdout = child.stdout.take().expect("stdout is piped");
+    let mut bytes = Vec::new();
+    std::thread::scope(|scope| {
+        let (_running, finished) = mpsc::channel::<()>();
+        std::thread::Builder::new().name("larder-decoder".to_owned()).spawn_scoped(scope, move || {
+            if finished.recv_timeout(time_limit) == Err(RecvTimeoutError::Timeout) {
+                let _ = kill_process(pid, Signal::KILL);
+            }
+        })?;
+        // If the process writes more than the limit, it fails, because the pipe is closed.
+        stdout.take(MAX_OUTPUT_BYTES).read_to_end(&mut bytes)?;
+        // Do not reap the process while the timer runs, because another process could then get its ID.
+        rustix::io::retry_on_intr(|| {
+            waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT)
+        })?;
+        Ok::<_, io::Error>(())
+    })?;
+    Ok((bytes, child.wait()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use larder_core::ErrorKind;
+
+    fn outcome(script: &str, time_limit: Duration) -> Result<Option<Vec<u8>>, ErrorKind> {
+        let child = Command::new("sh").args(["-c", script]).stdout(Stdio::piped()).spawn();
+        collect_within(DecoderProcess(child.expect("the shell starts")), time_limit).map_err(|e| e.kind())
+    }
+
+    #[test]
+    fn a_failure_of_the_machine_is_not_blamed_on_the_content() {
+        assert_eq!(outcome("printf a", TIME_LIMIT), Ok(Some(b"a".to_vec())));
+        assert_eq!(outcome("printf a; exit 1", TIME_LIMIT), Ok(None));
+        for script in ["exit 127", "kill -KILL $$"] {
+            assert_eq!(outcome(script, TIME_LIMIT), Err(ErrorKind::Unavailable), "{script}");
+        }
+    }
+
+    #[test]
+    fn the_parent_enforces_the_time_limit() {
+        for script in ["exec sleep 100", "exec sleep 100 >&-"] {
+            assert_eq!(outcome(script, Duration::from_millis(50)), Err(ErrorKind::Unavailable), "{script}");
+        }
+    }
 }

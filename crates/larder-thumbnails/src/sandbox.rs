@@ -3,27 +3,26 @@
 //!
 //! The sandbox is a seccomp filter, which needs no privileges, user namespaces or helper binary, and
 //! therefore works in containers too. External tools such as ffmpeg have to load their libraries, so they may
-//! also read installed software, as enforced by Landlock.
+//! also read installed software, as enforced by Landlock. Both filters list what is allowed, so they also
+//! hold for root.
 //!
 //! Sources: seccomp(2), landlock(7), `include/uapi/linux/{seccomp,filter,audit,landlock}.h`.
 
 use rustix::fd::AsRawFd;
-use rustix::fs::{Mode, OFlags, open};
-use rustix::process::{Resource, Rlimit, setrlimit};
+use rustix::fs::{Mode, OFlags, fchmod, open};
+use rustix::process::{Resource, Rlimit, Signal, geteuid, set_parent_process_death_signal, setrlimit};
 use std::io;
 
 /// The limit on data memory, in bytes.
 const MAX_MEMORY_BYTES: u64 = 256 << 20;
 /// The CPU time limit, in seconds.
 const MAX_CPU_TIME_S: u64 = 10;
-/// The wall clock limit, in seconds. It is higher than the CPU limit because the process may have to wait for
-/// a CPU on a busy machine.
-const MAX_WALL_TIME_S: u32 = 60;
+/// The user and group ID of `nobody`.
+const NOBODY: u32 = 65_534;
 
-/// The system calls needed to allocate memory, write, and run threads. All others fail with EPERM.
-const DECODER_SYSCALLS: [libc::c_long; 21] = [
+/// The system calls needed to allocate memory, write, and run threads.
+const DECODER_SYSCALLS: &[libc::c_long] = &[
     libc::SYS_brk,
-    libc::SYS_mmap,
     libc::SYS_munmap,
     libc::SYS_mremap,
     libc::SYS_madvise,
@@ -45,55 +44,79 @@ const DECODER_SYSCALLS: [libc::c_long; 21] = [
     libc::SYS_exit_group,
 ];
 
-/// The system calls with which an external tool could use the network or interfere with another process.
-const DENIED_SYSCALLS: [libc::c_long; 18] = [
-    libc::SYS_socket,
-    libc::SYS_socketpair,
-    libc::SYS_io_uring_setup,
-    libc::SYS_kill,
-    libc::SYS_tkill,
-    libc::SYS_tgkill,
-    libc::SYS_rt_sigqueueinfo,
-    libc::SYS_rt_tgsigqueueinfo,
-    libc::SYS_pidfd_open,
-    libc::SYS_ptrace,
-    libc::SYS_process_vm_readv,
-    libc::SYS_process_vm_writev,
-    libc::SYS_shmget,
-    libc::SYS_msgget,
-    libc::SYS_semget,
-    libc::SYS_keyctl,
-    libc::SYS_unshare,
-    libc::SYS_setns,
+/// The system calls that an external tool also needs, in order to start and to read files.
+const TOOL_SYSCALLS: &[libc::c_long] = &[
+    libc::SYS_execve,
+    libc::SYS_set_tid_address,
+    libc::SYS_read,
+    libc::SYS_readv,
+    libc::SYS_pread64,
+    libc::SYS_writev,
+    libc::SYS_lseek,
+    libc::SYS_close,
+    libc::SYS_fstat,
+    libc::SYS_newfstatat,
+    libc::SYS_statx,
+    libc::SYS_faccessat,
+    libc::SYS_faccessat2,
+    libc::SYS_readlinkat,
+    libc::SYS_getdents64,
+    libc::SYS_getcwd,
+    libc::SYS_ppoll,
+    libc::SYS_pselect6,
+    libc::SYS_nanosleep,
+    libc::SYS_restart_syscall,
+    libc::SYS_gettimeofday,
+    libc::SYS_clock_getres,
+    libc::SYS_getrusage,
+    libc::SYS_getpid,
+    libc::SYS_gettid,
+    libc::SYS_getuid,
+    libc::SYS_geteuid,
+    libc::SYS_getgid,
+    libc::SYS_getegid,
+    libc::SYS_uname,
+    libc::SYS_sysinfo,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_arch_prctl,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_access,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_stat,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_readlink,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_poll,
 ];
 
-/// The system calls that modify a file without opening it, which the first Landlock ABI does not cover. The
-/// last three are fchmodat2, setxattrat and removexattrat.
-const FILE_CHANGE_SYSCALLS: &[libc::c_long] = &[
-    libc::SYS_truncate,
-    libc::SYS_fchmodat,
-    libc::SYS_fchownat,
-    libc::SYS_utimensat,
-    libc::SYS_setxattr,
-    libc::SYS_lsetxattr,
-    libc::SYS_removexattr,
-    libc::SYS_lremovexattr,
-    452,
-    463,
-    466,
+/// Allows a system call if the bits `mask` of one argument equal `value`.
+#[derive(Clone, Copy)]
+struct Rule {
+    call: libc::c_long,
+    /// The index of the argument, starting at 0.
+    argument: u32,
+    mask: i32,
+    value: i32,
+}
+
+const DECODER_RULES: &[Rule] = &[
+    // Only threads, because a child process could outlive this one.
+    Rule { call: libc::SYS_clone, argument: 0, mask: libc::CLONE_THREAD, value: libc::CLONE_THREAD },
+    // Shared mappings and stacks do not count toward the memory limit.
+    Rule { call: libc::SYS_mmap, argument: 3, mask: libc::MAP_SHARED | libc::MAP_GROWSDOWN, value: 0 },
 ];
-/// The legacy variants of the system calls in `FILE_CHANGE_SYSCALLS`.
-#[cfg(target_arch = "x86_64")]
-const LEGACY_FILE_CHANGE_SYSCALLS: &[libc::c_long] = &[
-    libc::SYS_chmod,
-    libc::SYS_chown,
-    libc::SYS_lchown,
-    libc::SYS_utime,
-    libc::SYS_utimes,
-    libc::SYS_futimesat,
+
+const TOOL_RULES: &[Rule] = &[
+    // Only F_DUPFD, F_GETFD, F_SETFD and F_GETFL, which are 0 to 3. Other commands can send signals.
+    Rule { call: libc::SYS_fcntl, argument: 1, mask: !3, value: 0 },
+    // The first Landlock ABI checks opening for writing, but lets O_RDONLY | O_TRUNC empty a file.
+    Rule { call: libc::SYS_openat, argument: 2, mask: libc::O_TRUNC, value: 0 },
+    Rule { call: libc::SYS_openat, argument: 2, mask: libc::O_WRONLY | libc::O_RDWR, value: libc::O_WRONLY },
+    #[cfg(target_arch = "x86_64")]
+    Rule { call: libc::SYS_open, argument: 1, mask: libc::O_TRUNC, value: 0 },
+    #[cfg(target_arch = "x86_64")]
+    Rule { call: libc::SYS_open, argument: 1, mask: libc::O_WRONLY | libc::O_RDWR, value: libc::O_WRONLY },
 ];
-#[cfg(target_arch = "aarch64")]
-const LEGACY_FILE_CHANGE_SYSCALLS: &[libc::c_long] = &[];
 
 /// The directories with binaries, their libraries, and the font configuration that documents may need.
 const READABLE_DIRS: [&str; 5] = ["/usr", "/lib", "/lib64", "/etc/fonts", "/var/cache/fontconfig"];
@@ -112,62 +135,74 @@ const ARCHITECTURE: u32 = 0xc000_003e;
 #[cfg(target_arch = "aarch64")]
 const ARCHITECTURE: u32 = 0xc000_00b7;
 
-/// The lowest system call number of the x32 ABI.
-const X32_SYSCALL_BIT: u32 = 0x4000_0000;
 /// LANDLOCK_RULE_PATH_BENEATH.
 const PATH_BENEATH: u32 = 1;
 /// Offsets of the fields of `seccomp_data`.
 const NUMBER_OFFSET: u32 = 0;
 const ARCHITECTURE_OFFSET: u32 = 4;
 const FIRST_ARGUMENT_OFFSET: u32 = 16;
-const SECOND_ARGUMENT_OFFSET: u32 = 24;
-/// F_SETOWN and F_SETOWN_EX, with which a descriptor sends signals to another process. Source: fcntl(2).
-const SET_OWNER: [u32; 2] = [8, 15];
+/// LANDLOCK_CREATE_RULESET_VERSION.
+const QUERY_VERSION: u32 = 1;
 
-/// The system calls that create a process, other than `clone` and `clone3`, which also create threads.
-#[cfg(target_arch = "x86_64")]
-const FORK_SYSCALLS: &[libc::c_long] = &[libc::SYS_fork, libc::SYS_vfork];
-#[cfg(target_arch = "aarch64")]
-const FORK_SYSCALLS: &[libc::c_long] = &[];
-
-/// Sandboxes all threads of this process for the rest of its life, which is limited to one minute.
+/// Sandboxes all threads of this process for the rest of its life.
 ///
 /// # Errors
 /// Errors from the kernel. The process must not continue in that case.
 pub(crate) fn enter_for_decoder() -> io::Result<()> {
     set_limits()?;
-    let default_action = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
-    install_filter(&filter(&DECODER_SYSCALLS, libc::SECCOMP_RET_ALLOW, default_action))
+    install_filter(&filter(DECODER_SYSCALLS, DECODER_RULES))
 }
 
-/// Sandboxes this process so that it can only read and execute installed software, with the same time limits
-/// as [`enter_for_decoder`].
+/// Like [`enter_for_decoder`], but the process can still read and execute installed software.
 ///
 /// # Errors
-/// Same as [`enter_for_decoder`], and `Unsupported` on kernels without Landlock.
+/// Same as [`enter_for_decoder`].
 pub(crate) fn enter_for_tool() -> io::Result<()> {
     set_limits()?;
     restrict_files()?;
-    let listed_action = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
     install_filter(&filter(
-        &[&DENIED_SYSCALLS, FILE_CHANGE_SYSCALLS, LEGACY_FILE_CHANGE_SYSCALLS].concat(),
-        listed_action,
-        libc::SECCOMP_RET_ALLOW,
+        &[DECODER_SYSCALLS, TOOL_SYSCALLS].concat(),
+        &[DECODER_RULES, TOOL_RULES].concat(),
     ))
 }
 
-/// Limits memory and time, and prevents an executed binary from gaining privileges.
+/// Returns false if the kernel lacks Landlock, so that [`enter_for_tool`] can never succeed.
+pub(crate) fn supports_tools() -> bool {
+    // SAFETY: the call takes only integer arguments.
+    let version =
+        check_syscall(unsafe { libc::syscall(libc::SYS_landlock_create_ruleset, 0, 0, QUERY_VERSION) });
+    !version.is_err_and(|error| matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EOPNOTSUPP)))
+}
+
+/// Gives up root, limits memory and CPU time, and prevents an executed binary from gaining privileges.
 fn set_limits() -> io::Result<()> {
-    let set_limits = |resource, max| setrlimit(resource, Rlimit { current: Some(max), maximum: Some(max) });
-    set_limits(Resource::Data, MAX_MEMORY_BYTES)?;
-    set_limits(Resource::Cpu, MAX_CPU_TIME_S)?;
-    set_limits(Resource::Core, 0)?;
-    // SAFETY: both calls take only integer arguments.
-    let outcome = unsafe {
-        libc::alarm(MAX_WALL_TIME_S);
-        libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
-    };
-    check_syscall(outcome.into()).map(drop)
+    if geteuid().is_root() {
+        // This is only a second line of defense. It fails in a container that has a single user.
+        let _ = become_nobody();
+    }
+    // The parent enforces the wall clock limit. This must come after the change of user, which resets it.
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    let limit =
+        |resource, soft, hard| setrlimit(resource, Rlimit { current: Some(soft), maximum: Some(hard) });
+    limit(Resource::Data, MAX_MEMORY_BYTES, MAX_MEMORY_BYTES)?;
+    // The soft limit sends SIGXCPU, which the parent can tell from the SIGKILL of a machine without memory.
+    limit(Resource::Cpu, MAX_CPU_TIME_S, MAX_CPU_TIME_S + 1)?;
+    limit(Resource::Core, 0, 0)?;
+    // A tool's input is a file in memory, which must not grow.
+    limit(Resource::Fsize, 0, 0)?;
+    // SAFETY: the call takes only integer arguments.
+    check_syscall(unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) }.into()).map(drop)
+}
+
+fn become_nobody() -> io::Result<()> {
+    // A tool may reopen its output pipe by path, which needs write permission.
+    fchmod(io::stdout(), Mode::from_raw_mode(0o622))?;
+    // SAFETY: the calls take only integers and an empty list.
+    unsafe {
+        check_syscall(libc::setgroups(0, std::ptr::null()).into())?;
+        check_syscall(libc::setgid(NOBODY).into())?;
+        check_syscall(libc::setuid(NOBODY).into()).map(drop)
+    }
 }
 
 fn check_syscall(outcome: libc::c_long) -> io::Result<i32> {
@@ -189,39 +224,33 @@ fn install_filter(filter: &[libc::sock_filter]) -> io::Result<()> {
     check_syscall(outcome).map(drop)
 }
 
-/// Builds a BPF program that returns `listed_action` for the system calls in `calls`, and `default_action`
-/// for the rest. Creating a process is always denied, because the child could outlive this one.
-fn filter(calls: &[libc::c_long], listed_action: u32, default_action: u32) -> Vec<libc::sock_filter> {
+/// Builds a BPF program that allows `calls` and whatever matches one of `rules`. All other system calls fail
+/// with EPERM.
+fn filter(calls: &[libc::c_long], rules: &[Rule]) -> Vec<libc::sock_filter> {
     let instruction = |code: u32, k, jt, jf| libc::sock_filter { code: code as u16, jt, jf, k };
     let load = |at| instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, at, 0, 0);
-    let jump = |code, value, if_true, if_not| {
-        instruction(libc::BPF_JMP | code | libc::BPF_K, value, if_true, if_not)
-    };
+    let and = |mask| instruction(libc::BPF_ALU | libc::BPF_AND | libc::BPF_K, mask, 0, 0);
+    let skip_unless =
+        |value, count| instruction(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, value, 0, count);
     let ret = |value| instruction(libc::BPF_RET | libc::BPF_K, value, 0, 0);
-    let reject = ret(libc::SECCOMP_RET_ERRNO | libc::EPERM as u32);
-    // System call numbers mean different things on other architectures.
-    let mut filter = vec![load(ARCHITECTURE_OFFSET), jump(libc::BPF_JEQ, ARCHITECTURE, 1, 0), reject];
-    filter.extend([load(NUMBER_OFFSET), jump(libc::BPF_JGE, X32_SYSCALL_BIT, 0, 1), reject]);
+    let allow = ret(libc::SECCOMP_RET_ALLOW);
     // The arguments of `clone3` cannot be inspected. Reporting it as missing makes libraries fall back to
     // `clone`.
     let not_implemented = ret(libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32);
-    filter.extend([jump(libc::BPF_JEQ, libc::SYS_clone3 as u32, 0, 1), not_implemented]);
-    filter.extend([jump(libc::BPF_JEQ, libc::SYS_clone as u32, 0, 4), load(FIRST_ARGUMENT_OFFSET)]);
-    let permit = ret(libc::SECCOMP_RET_ALLOW);
-    filter.extend([jump(libc::BPF_JSET, libc::CLONE_THREAD as u32, 0, 1), permit, reject]);
-    // Deny `prlimit64` on other processes.
-    filter.extend([jump(libc::BPF_JEQ, libc::SYS_prlimit64 as u32, 0, 4), load(FIRST_ARGUMENT_OFFSET)]);
-    filter.extend([jump(libc::BPF_JEQ, 0, 0, 1), ret(default_action), reject]);
-    filter.extend([jump(libc::BPF_JEQ, libc::SYS_fcntl as u32, 0, 5), load(SECOND_ARGUMENT_OFFSET)]);
-    filter.extend([jump(libc::BPF_JEQ, SET_OWNER[0], 2, 0), jump(libc::BPF_JEQ, SET_OWNER[1], 1, 0)]);
-    filter.extend([ret(default_action), reject]);
-    for call in FORK_SYSCALLS {
-        filter.extend([jump(libc::BPF_JEQ, *call as u32, 0, 1), reject]);
-    }
+    let mut checks = vec![load(NUMBER_OFFSET), skip_unless(libc::SYS_clone3 as u32, 1), not_implemented];
     for call in calls {
-        filter.extend([jump(libc::BPF_JEQ, *call as u32, 0, 1), ret(listed_action)]);
+        checks.extend([skip_unless(*call as u32, 1), allow]);
     }
-    filter.push(ret(default_action));
+    for Rule { call, argument, mask, value } in rules {
+        checks.extend([load(NUMBER_OFFSET), skip_unless(*call as u32, 4)]);
+        checks.extend([load(FIRST_ARGUMENT_OFFSET + 8 * argument), and(*mask as u32)]);
+        checks.extend([skip_unless(*value as u32, 1), allow]);
+    }
+    // System call numbers mean different things on other architectures.
+    let length = u8::try_from(checks.len()).expect("a jump can skip all checks");
+    let mut filter = vec![load(ARCHITECTURE_OFFSET), skip_unless(ARCHITECTURE, length)];
+    filter.extend(checks);
+    filter.push(ret(libc::SECCOMP_RET_ERRNO | libc::EPERM as u32));
     filter
 }
 
@@ -297,16 +326,20 @@ mod tests {
     }
 
     #[test]
-    fn a_confined_program_reads_only_programs_for_a_while() {
+    fn a_confined_tool_can_only_read_installed_software() {
         if is_child() {
-            let max = |resource| rustix::process::getrlimit(resource).maximum;
             // SAFETY: these calls take only integers and a path that does not exist.
-            let is_rejected = |call, [first, second]: [usize; 2]| unsafe {
-                libc::syscall(call, first, second, 0, 0) < 0
+            let is_rejected = |call, [first, second, third, fourth]: [usize; 4]| unsafe {
+                libc::syscall(call, first, second, third, fourth, 0, 0) < 0
                     && io::Error::last_os_error().raw_os_error() == Some(libc::EPERM)
             };
             let path = c"/no such file".as_ptr() as usize;
-            let parent = std::os::unix::process::parent_id() as usize;
+            let user_map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
+            let has_all_users = user_map.contains(&u32::MAX.to_string());
+            // Without the filter, these calls fail with an error other than EPERM, or have no effect.
+            let bad = usize::MAX;
+            let changes = [libc::SYS_fchmod, libc::SYS_fchown, libc::SYS_fsetxattr, libc::SYS_ftruncate];
+            let others = [libc::SYS_truncate, libc::SYS_fchmodat, libc::SYS_ioctl, libc::SYS_prlimit64];
             let attempts = [
                 enter_for_tool().is_ok(),
                 File::open("/usr/bin/env").is_ok(),
@@ -314,16 +347,17 @@ mod tests {
                 File::create("/tmp/larder-confined").is_err(),
                 UdpSocket::bind("127.0.0.1:0").is_err(),
                 Command::new("/usr/bin/env").spawn().is_err(),
-                [Resource::Data, Resource::Cpu].map(max) == [Some(256 << 20), Some(10)],
-                is_rejected(libc::SYS_truncate, [path, 0]),
-                is_rejected(libc::SYS_fchmodat, [0, path]),
-                is_rejected(libc::SYS_prlimit64, [parent, 0]),
-                is_rejected(libc::SYS_fcntl, [1, libc::F_SETOWN as usize]),
-                !is_rejected(libc::SYS_fcntl, [1, libc::F_GETFL as usize]),
+                Vec::<u8>::new().try_reserve_exact(MAX_MEMORY_BYTES as usize).is_err(),
+                !geteuid().is_root() || !has_all_users,
+                changes.into_iter().chain(others).all(|call| is_rejected(call, [bad, 0, 0, 0])),
+                is_rejected(libc::SYS_openat, [0, path, libc::O_TRUNC as usize, 0]),
+                is_rejected(libc::SYS_mmap, [0, 0, 0, (libc::MAP_SHARED | libc::MAP_ANONYMOUS) as usize]),
+                is_rejected(libc::SYS_fcntl, [1, libc::F_SETOWN as usize, 0, 0]),
+                !is_rejected(libc::SYS_fcntl, [1, libc::F_GETFL as usize, 0, 0]),
             ];
             exit(attempts.iter().position(|passed| !passed).map_or(0, |at| at as i32 + 1));
         }
-        assert_eq!(run_as_child("a_confined_program_reads_only_programs_for_a_while"), Some(0));
+        assert_eq!(run_as_child("a_confined_tool_can_only_read_installed_software"), Some(0));
     }
 
     /// Runs a test of this module in another process, and returns its exit code.

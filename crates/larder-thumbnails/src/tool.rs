@@ -28,7 +28,9 @@ pub(crate) struct ExternalTool {
 
 const FFMPEG: ExternalTool = ExternalTool {
     path: "/usr/bin/ffmpeg",
-    arguments: "-v error -threads 1 -i /proc/self/fd/0 -frames:v 1 \
+    // Without the whitelist, content that starts with an ID3 tag could select any of ffmpeg's 350 formats.
+    arguments: "-v error -threads 1 -format_whitelist mov,matroska,avi,mp3,aac,flac,ogg \
+        -i /proc/self/fd/0 -frames:v 1 \
         -vf scale='min(1024,iw)':'min(1024,ih)':force_original_aspect_ratio=decrease \
         -threads 1 -c:v png -f image2pipe pipe:1",
 };
@@ -44,7 +46,7 @@ const POPPLER: ExternalTool = ExternalTool {
 };
 
 impl ExternalTool {
-    /// Returns the tool for content that starts with these bytes, if it is installed.
+    /// Returns the tool for content that starts with these bytes, if it is installed and can be sandboxed.
     pub(crate) fn for_content(start: &[u8]) -> Option<&'static Self> {
         let brand = start.get(8..12).unwrap_or_default();
         let is_iso = start.get(4..8) == Some(b"ftyp");
@@ -60,7 +62,7 @@ impl ExternalTool {
         } else {
             return None;
         };
-        Path::new(tool.path).exists().then_some(tool)
+        (Path::new(tool.path).exists() && sandbox::supports_tools()).then_some(tool)
     }
 
     /// Returns the tool named by the child process's task argument.
@@ -71,7 +73,7 @@ impl ExternalTool {
     /// Extracts a PNG image from `content`, or returns `None` if there is none.
     ///
     /// # Errors
-    /// Errors from reading the content, from spawning the process, and from [`larder_core::stop::check`].
+    /// Errors from reading the content, from running the process, and from [`larder_core::stop::check`].
     pub(crate) fn extract_image(&self, content: &dyn ThumbnailSource) -> Result<Option<Vec<u8>>> {
         let mut command = process::command(self.path);
         command.stdin(copy_ends(content)?).stdout(Stdio::piped());

@@ -3,6 +3,7 @@
 use crate::support::http::Client;
 use crate::support::server::TestEnv;
 use crate::support::{missing_requirement, process, skip};
+use std::process::Command;
 
 /// A 1×1 white image. Source: GIF89a.
 const GIF: &[u8] = b"GIF89a\x01\0\x01\0\x80\0\0\xff\xff\xff\0\0\0,\0\0\0\0\x01\0\x01\0\0\x02\x02D\x01\0;";
@@ -13,6 +14,28 @@ const PDF: &str = "%PDF-1.4\n1 0 obj <</Type/Catalog/Pages 2 0 R>> endobj\n\
     3 0 obj <</Type/Page/Parent 2 0 R/MediaBox[0 0 200 300]>> endobj\ntrailer <</Root 1 0 R>>\n%%EOF\n";
 /// Timeout for ffmpeg, in seconds.
 const TIMEOUT_S: u64 = 60;
+/// Runs a decoder under the system call filter of a unit, as this machine's systemd expands it. The arguments
+/// are the text of the unit, the binary, and the decoder's task.
+const UNDER_UNIT: &str = r#"
+import ctypes, os, re, subprocess, sys
+unit, binary, task = sys.argv[1:]
+groups = {}
+for line in subprocess.check_output(['systemd-analyze', 'syscall-filter'], text=True).splitlines():
+    if line.startswith('@'): group = groups.setdefault(line.strip(), [])
+    elif re.match(r' +[@\w]', line): group.append(line.strip())
+def expand(names): return {c for n in names for c in (expand(groups[n]) if n[0] == '@' else [n])}
+allowed = expand(['@default'])
+for denies, names in re.findall(r'^SystemCallFilter=(~?)(.+)', unit, re.M):
+    allowed = allowed - expand(names.split()) if denies else allowed | expand(names.split())
+seccomp = ctypes.CDLL('libseccomp.so.2')
+seccomp.seccomp_init.restype = ctypes.c_void_p
+EPERM, ALLOW = 0x50001, 0x7fff0000
+context = ctypes.c_void_p(seccomp.seccomp_init(EPERM))
+for name in allowed:
+    seccomp.seccomp_rule_add(context, ALLOW, seccomp.seccomp_syscall_resolve_name(name.encode()), 0)
+assert seccomp.seccomp_load(context) == 0
+os.execv(binary, ['larder-thumbnail', task])
+"#;
 /// The JPEG magic number.
 const JPEG_MAGIC: &[u8] = b"\xff\xd8\xff";
 
@@ -78,6 +101,29 @@ fn external_tools_create_thumbnails_for_other_formats() {
         let thumbnail = client.ok("GET", &format!("/dav/home/{name}?thumb=64"), &[], b"");
         assert_eq!(thumbnail.body.starts_with(JPEG_MAGIC), name != "bare.mp3", "{name}");
     }
+    // An ID3 tag must not open the way to ffmpeg's other formats, such as PPM.
+    client.ok("PUT", "/dav/home/ppm.mp3", &[], b"ID3\x03\0\0\0\0\0\x01\0P6\n2 2\n255\nabcdefghijkl");
+    assert_eq!(client.ok("GET", "/dav/home/ppm.mp3?thumb=64", &[], b"").status, 204);
+}
+
+#[test]
+fn decoders_work_under_the_system_call_filter_of_the_service() {
+    if let Some(reason) = missing_requirement(false, &["python3", "systemd-analyze", "pdftoppm"]) {
+        return skip(&reason);
+    }
+    let exit_code = |unit: &str, task: &str, content: &[u8]| {
+        let mut python = Command::new("python3");
+        python.args(["-c", UNDER_UNIT, unit]).arg(crate::support::server::binary()).arg(task);
+        // As in the server, the input is a file in memory.
+        let input = rustix::fs::memfd_create("content", rustix::fs::MemfdFlags::CLOEXEC).expect("it is created");
+        rustix::io::pwrite(&input, content, 0).expect("the content is written");
+        python.stdin(input).output().expect("python starts").status.code()
+    };
+    for (task, content) in [("64", GIF), ("/usr/bin/pdftoppm", PDF.as_bytes())] {
+        assert_eq!(exit_code(include_str!("../../../systemd/larder.service"), task, content), Some(0), "{task}");
+    }
+    let without_sandbox = "SystemCallFilter=@system-service\nSystemCallFilter=~seccomp";
+    assert_eq!(exit_code(without_sandbox, "64", GIF), Some(127), "the content must not be blamed");
 }
 
 #[test]

@@ -59,6 +59,8 @@ pub(crate) async fn response(
     let Some(thumbnail) = generated else {
         let is_nextcloud = call.service.is_nextcloud();
         *response.status_mut() = if is_nextcloud { StatusCode::NOT_FOUND } else { StatusCode::NO_CONTENT };
+        // The file's ETag would keep this response valid even after the missing tool has been installed.
+        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         return Ok(response);
     };
     if parameter(call, "v").is_some() {
