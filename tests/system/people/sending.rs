@@ -202,12 +202,14 @@ fn folder_arrives_complete_and_overwrites_nothing() {
         .expect("the file is ours");
     fs::create_dir_all(world.anna.path("trip/empty/inner")).expect("the folder is created");
     let sender = world.send(&["trip", "--keep"]);
-    world.receive(&sender).ok();
+    process::run(world.receiver(&sender).arg("--allow-executables"), TIMEOUT_S).ok();
     world.assert_arrived("trip");
     assert_eq!(sender.next_event("delivered")["verified"], true);
 
     fs::write(world.ben.path("in/trip/show.sh"), "his own").expect("the file is written");
     assert_eq!(last_event(world.receive(&sender))["path"], "in/trip (2)");
+    let script = fs::metadata(world.ben.path("in/trip (2)/show.sh")).expect("the file has arrived");
+    assert_eq!(script.mode() & 0o111, 0, "the receiver did not allow executables");
     assert_eq!(fs::read(world.ben.path("in/trip/show.sh")).expect("the file is read"), b"his own");
     signal(sender.process.id(), libc::SIGINT);
     assert_eq!(sender.process.exit_status().code(), Some(0));

@@ -19,5 +19,5 @@ mod sender;
 pub use code::RoomCode;
 pub use outgoing::OutgoingFiles;
 pub use participant::{RoomEvent, RoomSettings};
-pub use receiver::receive;
+pub use receiver::{Consent, ReceiveOptions, receive};
 pub use sender::{SendOptions, send};

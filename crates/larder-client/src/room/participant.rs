@@ -61,6 +61,9 @@ pub struct RoomSettings<'a> {
 pub enum RoomEvent<'a> {
     /// The offer has been published in the room with this code.
     Offered { code: &'a RoomCode, offer: &'a RoomTransfer },
+    /// The receiver is about to be asked whether to accept an offer. `user` is the sender's account, or
+    /// `None` for a guest.
+    Proposed { other: &'a str, user: Option<&'a str>, offer: &'a RoomTransfer },
     /// A transfer has started or restarted.
     Accepted { other: &'a str, transfer: &'a RoomTransfer },
     /// A receiver has all of the content. Browsers do not verify it.

@@ -14,7 +14,7 @@ use crate::connection::{CallOptions, ResponseStream};
 use crate::response_timeout::RESPONSE_TIMEOUT;
 use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::future::maybe_done;
+use futures_util::future::{Shared, maybe_done};
 use http::{Method, StatusCode, header};
 use larder_core::{Error, ErrorKind, Result};
 use larder_rest_proto::{
@@ -28,6 +28,7 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 /// The maximum number of attempts to receive a part, or the whole content, intact.
@@ -36,35 +37,75 @@ const MAX_ATTEMPTS: u32 = 3;
 /// the signed confirmation that the content has been verified and stored.
 const RECEIPT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Receives the room's offers into the folder `dir`. Waits for an offer if there is none yet.
+/// Which offers a receiver accepts. Anyone who has the code can add an offer to the room.
+#[derive(Clone, Copy)]
+pub enum Consent {
+    /// Only the oldest offer.
+    First,
+    /// Each offer for which the function returns true. It is called on its own thread after
+    /// [`RoomEvent::Proposed`], and may block.
+    Ask(fn() -> bool),
+    /// All offers.
+    All,
+}
+
+/// The options of [`receive`].
+#[derive(Clone, Copy)]
+pub struct ReceiveOptions<'a> {
+    /// The folder that the files are stored in.
+    pub dir: &'a Path,
+    /// Which offers are accepted.
+    pub consent: Consent,
+    /// True if the sender may mark files as executable.
+    pub allows_executables: bool,
+}
+
+/// Receives the room's offers. Waits for an offer if there is none yet.
 ///
 /// # Errors
-/// - `Denied` for a wrong code or an unsigned offer, or if the sender cancels the transfer.
+/// - `Denied` for a wrong code or an unsigned offer, or if the sender cancels the transfer. Also if the user
+///   declines all offers, or if [`Consent::First`] leaves an offer behind.
 /// - `Corrupt` if the content repeatedly fails verification.
 /// - `Invalid` for a malicious file list.
 /// - `Unavailable` if the server is unreachable at the start, if it later stays unreachable for ten minutes,
 ///   or if `client` is shut down.
 /// - Disk errors.
-pub fn receive(client: &ApiClient, settings: RoomSettings<'_>, code: RoomCode, dir: &Path) -> Result<()> {
+pub fn receive(
+    client: &ApiClient,
+    settings: RoomSettings<'_>,
+    code: RoomCode,
+    options: ReceiveOptions<'_>,
+) -> Result<()> {
+    let dir = options.dir;
     let absolute_dir = std::path::absolute(dir).map_err(|e| Error::io(dir.display().to_string(), e))?;
     let receiver = Receiver {
         room: RoomClient::new(client, settings, code, absolute_dir.as_os_str().as_bytes())?,
-        dir,
+        options,
+        question: RefCell::default(),
         staged: RefCell::default(),
         accepted: RefCell::default(),
-        stored_offers: RefCell::default(),
+        finished_offers: RefCell::default(),
         received_bytes: Cell::new(0),
         hash_mismatches: Cell::new(0),
     };
     run(Box::pin(async {
+        let mut has_stored = false;
         loop {
-            if let Err(error) = receiver.receive_next().await {
-                // Return the original error, even if reporting it fails.
-                let _ = timeout(LEAVE_TIMEOUT, receiver.report_failure(&error)).await;
-                return Err(with_space_hint(error));
+            match receiver.receive_next().await {
+                Ok(is_stored) => has_stored |= is_stored,
+                Err(error) => {
+                    // Return the original error, even if reporting it fails.
+                    let _ = timeout(LEAVE_TIMEOUT, receiver.report_failure(&error)).await;
+                    return Err(with_space_hint(error));
+                }
             }
-            if receiver.choose_offer(&receiver.room.view.borrow()).is_none() {
-                return Ok(());
+            let Some(next) = receiver.choose_offer(&receiver.room.view.borrow()) else {
+                return if has_stored { Ok(()) } else { Err(Error::denied("no offer was accepted")) };
+            };
+            if matches!(options.consent, Consent::First) {
+                let message = format!("the room also offers {:?}, which was not received", next.filename);
+                let hint = "run the command in a terminal to choose, or pass --yes to accept all offers";
+                return Err(Error::denied(message).with_hint(hint));
             }
         }
     }))
@@ -79,13 +120,16 @@ fn with_space_hint(error: Error) -> Error {
 
 struct Receiver<'a> {
     room: RoomClient<'a>,
-    dir: &'a Path,
+    options: ReceiveOptions<'a>,
+    /// The content ID of the last offer that the user was asked about, and the answer. It persists across
+    /// connections, so that the user is asked only once.
+    question: RefCell<Option<(String, Shared<oneshot::Receiver<bool>>)>>,
     /// The content being received. It persists across connections, transfers and offers.
     staged: RefCell<Option<StagedContent>>,
     /// The most recently accepted transfer.
     accepted: RefCell<Option<RoomTransfer>>,
-    /// The ID prefixes of the offers that have been stored.
-    stored_offers: RefCell<HashSet<String>>,
+    /// The ID prefixes of the offers that have been stored or declined.
+    finished_offers: RefCell<HashSet<String>>,
     received_bytes: Cell<u64>,
     hash_mismatches: Cell<u32>,
 }
@@ -121,10 +165,10 @@ fn tampering_error(message: String) -> Error {
 }
 
 impl Receiver<'_> {
-    /// Receives one offer, and sends the receipt.
-    async fn receive_next(&self) -> Result<()> {
+    /// Receives one offer, and sends the receipt. Returns false if the user declines the offer.
+    async fn receive_next(&self) -> Result<bool> {
         self.room.run_with_retries(&|_| self.work(false).boxed_local()).await?;
-        let transfer = self.accepted.borrow().clone().expect("a stored offer was accepted");
+        let Some(transfer) = self.accepted.borrow().clone() else { return Ok(false) };
         let path = self.staged.borrow().as_ref().and_then(|staged| staged.published.lock().clone());
         let received_bytes = self.received_bytes.take();
         let stored = RoomEvent::Stored {
@@ -138,10 +182,38 @@ impl Receiver<'_> {
             let _ = timeout(RECEIPT_TIMEOUT, self.room.run_with_retries(&|_| self.work(true).boxed_local()))
                 .await;
         }
-        self.stored_offers.borrow_mut().insert(id_prefix(&transfer).to_owned());
+        self.finished_offers.borrow_mut().insert(id_prefix(&transfer).to_owned());
         self.staged.take();
         self.accepted.take();
-        Ok(())
+        Ok(true)
+    }
+
+    /// Returns true if the user wants the offer, and asks if necessary.
+    async fn is_wanted(&self, offer: &Offer) -> Result<bool> {
+        let Consent::Ask(ask) = self.options.consent else { return Ok(true) };
+        let earlier = self.question.borrow().clone();
+        if let Some((content_id, answer)) = earlier {
+            // Wait even if the question was about another offer, so that answers cannot be mixed up.
+            let is_wanted = answer.await == Ok(true);
+            if content_id == offer.content_id {
+                return Ok(is_wanted);
+            }
+        }
+        {
+            let view = self.room.view.borrow();
+            let sender_id = &offer.entry.sender_id;
+            let sender = view.participants.iter().find(|other| other.participant_id == *sender_id);
+            let user = sender.and_then(|sender| sender.user.as_deref());
+            let other = &view.participant_name(sender_id);
+            (self.room.settings.notify)(RoomEvent::Proposed { other, user, offer: &offer.entry });
+        }
+        let (reply, answer) = oneshot::channel();
+        // The thread is detached, so that an interrupted command does not wait for the answer.
+        let thread = std::thread::Builder::new().name("larder-question".to_owned());
+        thread.spawn(move || reply.send(ask())).map_err(|e| Error::io("starting a thread", e))?;
+        let answer = answer.shared();
+        self.question.replace(Some((offer.content_id.clone(), answer.clone())));
+        Ok(answer.await == Ok(true))
     }
 
     async fn send_receipt(&self, transfer: &RoomTransfer) -> Result<()> {
@@ -153,7 +225,7 @@ impl Receiver<'_> {
             .map_err(|error| self.room.stale_as_transient(error))
     }
 
-    /// Accepts offers until one has been stored. If `is_stored` is set, only sends the receipt.
+    /// Accepts offers until one has been stored or declined. If `is_stored` is set, only sends the receipt.
     async fn work(&self, is_stored: bool) -> Result<()> {
         loop {
             // The sender may have canceled the transfer while we were disconnected.
@@ -166,6 +238,11 @@ impl Receiver<'_> {
                 let is_same =
                     self.staged.borrow().as_ref().is_some_and(|stored| stored.content_id == offer.content_id);
                 return if is_same { self.send_receipt(&self.accept(&offer).await?).await } else { Ok(()) };
+            }
+            if !self.is_wanted(&offer).await? {
+                self.finished_offers.borrow_mut().insert(id_prefix(&offer.entry).to_owned());
+                self.accepted.take();
+                return Ok(());
             }
             // Checking existing data may take minutes, so do it before accepting. If the disk is full, accept
             // anyway so that the sender is told.
@@ -194,7 +271,7 @@ impl Receiver<'_> {
                 && !offer.verified
                 && view.is_online(&offer.sender_id)
                 && in_progress.as_ref().is_none_or(|in_progress| in_progress.filename == offer.filename)
-                && !self.stored_offers.borrow().contains(id_prefix(offer))
+                && !self.finished_offers.borrow().contains(id_prefix(offer))
         });
         candidates.min_by_key(|offer| !offer.accepted).cloned()
     }
@@ -249,9 +326,13 @@ impl Receiver<'_> {
             return Ok(staged);
         }
         let RoomTransfer { filename, file_size, .. } = &offer.entry;
-        let contents = Contents::new(filename, *file_size, offer.files.clone());
+        let mut files = offer.files.clone();
+        for file in &mut files {
+            file.executable &= self.options.allows_executables;
+        }
+        let contents = Contents::new(filename, *file_size, files);
         let contents = contents.map_err(|error| error.context("the offer is rejected"))?;
-        let mut incoming = Incoming::open(self.dir, contents, &offer.content_id)?;
+        let mut incoming = Incoming::open(self.options.dir, contents, &offer.content_id)?;
         if !offer.is_signed {
             // Leftover data may be corrupt after a power failure, and there is no signed hash to detect that.
             incoming.clear()?;

@@ -6,6 +6,7 @@ use crate::support::http::{Client, TestResponse};
 use crate::support::process;
 use crate::support::proxy::contains;
 use crate::support::world::MIB;
+use crate::support::{missing_requirement, skip};
 use serde_json::{Value, json};
 use std::fs;
 
@@ -54,6 +55,43 @@ impl Relay {
         let transfer = self.call("POST", &path(&offer, "accept"), &json!({})).json();
         self.call("GET", &path(&transfer["transfer_id"], "content"), &Value::Null)
     }
+}
+
+/// Offers `photo.jpg`, and then `bin` in the same room.
+fn two_offers(world: &World) -> [Sender; 2] {
+    world.create_file("photo.jpg", 10);
+    world.create_file("bin/sudo", 10);
+    let photo = world.send(&["photo.jpg", "--keep"]);
+    let planted = world.send(&["bin", "--keep", "--room", photo.field("link")]);
+    [photo, planted]
+}
+
+#[test]
+fn script_receives_only_the_first_offer() {
+    let world = World::new();
+    let [photo, _planted] = &two_offers(&world);
+    let running = process::start(&mut without_drive(&world.ben, &["receive", "-", "in"]));
+    let output = running.feed(world.link(photo).as_bytes()).finish(TIMEOUT_S);
+    assert!(output.code() == 1 && output.stderr.contains("also offers \"bin\""), "{output}");
+    assert_eq!(world.names(), ["photo.jpg"]);
+    process::run(world.receiver(photo).arg("--yes"), TIMEOUT_S).ok();
+    assert!(world.ben.path("in/bin/sudo").exists());
+}
+
+#[test]
+fn terminal_asks_about_each_offer() {
+    if let Some(why) = missing_requirement(false, &["script"]) {
+        return skip(&why);
+    }
+    let world = World::new();
+    let [photo, _planted] = &two_offers(&world);
+    let dir = world.ben.path("in").display().to_string();
+    let mut running =
+        process::start(&mut process::on_terminal(&without_drive(&world.ben, &["receive", "-", &dir])));
+    running.write(format!("{}\nn\ny\n", world.link(photo)).as_bytes());
+    let output = running.finish(TIMEOUT_S).ok();
+    assert!(output.stdout.contains("offers photo.jpg (10 B)"), "{output}");
+    assert_eq!(world.names(), ["bin"]);
 }
 
 #[test]

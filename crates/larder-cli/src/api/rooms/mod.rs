@@ -134,6 +134,18 @@ impl RoomSession<'_> {
                     output::print(&link::qr_code(&code.link(&self.server.url, "")));
                 }
             }
+            RoomEvent::Proposed { other, user, offer } => {
+                // Participants choose their own names, so the account comes first.
+                let account = user.map_or_else(|| "A guest".to_owned(), |user| format!("User {user}"));
+                let value = json!({
+                    "event": "proposed",
+                    "other": other,
+                    "user": user,
+                    "name": offer.filename,
+                    "size_bytes": offer.file_size,
+                });
+                print(format!("{account} ({other}) offers {}", describe_offer(offer)), value);
+            }
             RoomEvent::Accepted { other, transfer } => {
                 let privacy = if transfer.sealed {
                     "end-to-end encrypted"

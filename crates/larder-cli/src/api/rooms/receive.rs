@@ -3,22 +3,32 @@
 use super::link::{RoomAddress, RoomServer};
 use super::{RoomOptions, RoomSession};
 use crate::context::CliContext;
+use crate::prompt;
 use clap::Args;
-use larder_client::room::receive;
+use larder_client::room::{Consent, ReceiveOptions, receive};
 use larder_core::{Error, Result};
 use std::path::Path;
 use std::process::ExitCode;
 
 /// Receive files that someone is sending, by code or link
 ///
-/// With a link, you do not need an account. If the transfer is interrupted, run the same command again to
-/// resume it. Files appear once all of them are verified, and never overwrite existing files.
+/// With a link, you do not need an account. In a terminal, the command shows each offer and asks whether to
+/// accept it. Otherwise it accepts only the first offer. If the transfer is interrupted, run the same command
+/// again to resume it. Files appear once all of them are verified, and never overwrite existing files.
 #[derive(Args, Debug)]
-#[command(override_usage = "larder receive [OPTIONS] <CODE|LINK> [DIR]")]
+#[command(override_usage = "larder receive [OPTIONS] [CODE|LINK] [DIR]")]
 pub struct ReceiveArgs {
-    /// Room code or link, optionally followed by a destination folder [default: the current directory]
-    #[arg(value_name = "CODE|LINK", required = true)]
+    /// Room code or link, optionally followed by a destination folder [default: the current directory]. If
+    /// the code is omitted or -, it is read from standard input, which hides it from other users of this
+    /// machine
+    #[arg(value_name = "CODE|LINK")]
     words: Vec<String>,
+    /// Accept all offers without asking
+    #[arg(long)]
+    yes: bool,
+    /// Let the sender mark files as executable
+    #[arg(long)]
+    allow_executables: bool,
     #[command(flatten)]
     options: RoomOptions,
 }
@@ -29,7 +39,12 @@ impl ReceiveArgs {
     /// # Errors
     /// `Invalid` for a malformed code; errors from [`receive`].
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let (RoomAddress { code, server }, dir) = parse_room_and_folder(&self.words)?;
+        let mut words = self.words;
+        if words.first().is_none_or(|first| first == "-") {
+            let question = if prompt::is_interactive() { "Code or link: " } else { "" };
+            words.splice(..words.len().min(1), [prompt::answer(question)?]);
+        }
+        let (RoomAddress { code, server }, dir) = parse_room_and_folder(&words)?;
         let server = match server {
             Some(server) => server,
             None => self
@@ -45,7 +60,15 @@ impl ReceiveArgs {
                 })?,
         };
         let session = RoomSession { context, options: &self.options, server: &server, on_event: &|_| {} };
-        session.run(server.connection()?, |client, settings| receive(client, settings, code, dir))?;
+        let consent = if self.yes {
+            Consent::All
+        } else if prompt::is_interactive() {
+            Consent::Ask(|| prompt::confirm("Accept? [y/N] ").unwrap_or(false))
+        } else {
+            Consent::First
+        };
+        let options = ReceiveOptions { dir, consent, allows_executables: self.allow_executables };
+        session.run(server.connection()?, |client, settings| receive(client, settings, code, options))?;
         Ok(ExitCode::SUCCESS)
     }
 }
