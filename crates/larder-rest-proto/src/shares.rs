@@ -58,6 +58,8 @@ pub struct Share {
     pub downloads: Option<u64>,
     /// The total number of files that visitors can upload, or null if uploads are not allowed.
     pub files: Option<u64>,
+    /// The total size of the files that visitors can upload in bytes, or null if uploads are not allowed.
+    pub upload_bytes: Option<u64>,
     /// The link as a URL, or as a path if the server does not know its public URL. Because it contains the
     /// secret token, it is only returned to its creator. Null for other users, and for links created by an
     /// older release.
@@ -86,6 +88,9 @@ pub struct NewShare {
     pub downloads: Option<u64>,
     /// The total number of files that visitors can upload. Defaults to 10,000.
     pub files: Option<u64>,
+    /// The total size of the files that visitors can upload in bytes. Defaults to 10 GiB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upload_bytes: Option<u64>,
     /// If true, creates a one-time link to a file. The file is deleted after one download or at `expires`,
     /// which defaults to one hour from now.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -112,6 +117,8 @@ pub struct ShareUpdate {
     pub downloads: Option<Option<u64>>,
     /// The total number of files that visitors can upload.
     pub files: Option<u64>,
+    /// The total size of the files that visitors can upload in bytes.
+    pub upload_bytes: Option<u64>,
 }
 
 /// A newly created share link.

@@ -283,3 +283,20 @@ fn links_expire_by_default() {
     assert!(share(&env, &["home/letter", "--expires", "never"]).0["expires"].is_null());
     server.stop();
 }
+
+#[test]
+fn upload_link_stops_at_its_byte_limit() {
+    if let Some(reason) = missing_requirement(false, &PROGRAMS) {
+        return skip(&reason);
+    }
+    let env = TestEnv::new();
+    let server = env.start();
+    let (created, link) = share(&env, &["home", "--upload", "--size", "10B"]);
+    assert_eq!(created["upload_bytes"], 10);
+    let path = format!("{link}/a");
+    let announced = "Content-Length: 1000000000000\r\nExpect: 100-continue\r\n";
+    let (_, head) = Client::anonymous(server.address()).open(&format!("PUT {path}"), announced);
+    assert!(head.contains(" 413 "), "the body must not be requested: {head}");
+    let upload = |body| status(&server, &path, &["-XPUT", "-H", "Transfer-Encoding: chunked", "-d", body]);
+    assert_eq!(["123456", "12345", "1234", "1"].map(upload), ["201", "413", "201", "403"]);
+}

@@ -1,9 +1,9 @@
 //! `larder share`: manages share links, which give people without an account access to a file or folder.
 
 use super::api_server::{ApiObject, ApiServer, ServerOption};
-use super::{format_expiry, parse_expiry};
+use super::{format_expiry, parse_expiry, parse_size};
 use crate::context::CliContext;
-use crate::output::{Fields, Table, count};
+use crate::output::{Fields, Table, count, size};
 use crate::project_path::ProjectPath;
 use clap::{Args, Subcommand};
 use larder_core::Result;
@@ -72,6 +72,9 @@ struct CreateArgs {
     /// Maximum number of uploaded files, with --upload or --both [default: 10000]
     #[arg(long, value_name = "N", help_heading = "Restrictions")]
     files: Option<u64>,
+    /// Maximum total size of the uploaded files, with --upload or --both [default: 10GiB]
+    #[arg(long, value_name = "SIZE", help_heading = "Restrictions")]
+    size: Option<String>,
 }
 
 impl ShareArgs {
@@ -118,7 +121,8 @@ impl ShareArgs {
 impl CreateArgs {
     /// Creates a link to `path` by posting to the API path `shares_path`.
     fn create(self, server: &ApiServer, shares_path: &str, path: &str) -> Result<Value> {
-        let Self { upload, both, expires, password, password_stdin, downloads, files, .. } = self;
+        let Self { upload, both, expires, password, password_stdin, downloads, files, size, .. } = self;
+        let upload_bytes = size.as_deref().map(parse_size).transpose()?;
         let expires = if expires == "never" { None } else { parse_expiry(Some(&expires))? };
         let generated = password.then(|| generate_password(larder_daemon::random::fill));
         let password = if password_stdin { Some(server.new_password()?) } else { generated.clone() };
@@ -134,6 +138,7 @@ impl CreateArgs {
             password,
             downloads,
             files,
+            upload_bytes,
             parcel: None
         });
         let mut created = server.request("POST", shares_path, Some(body))?;
@@ -187,7 +192,8 @@ fn path(share: &Share) -> String {
 fn format_permissions(share: &Share) -> String {
     let downloads =
         share.downloads.map_or_else(|| "downloads".to_owned(), |remaining| count(remaining, "more download"));
-    match share.files.map(|files| format!("up to {}", count(files, "upload"))) {
+    let total = share.upload_bytes.map(|bytes| format!(" ({})", size(bytes))).unwrap_or_default();
+    match share.files.map(|files| format!("up to {}{total}", count(files, "upload"))) {
         Some(uploads) if share.kind == ShareKind::Both => format!("{downloads}, {uploads}"),
         Some(uploads) => uploads,
         None => downloads,

@@ -172,7 +172,7 @@ async fn store(
     if let Some(reader) = &old_content {
         state = copy_old_range(&queue, state, reader, 0..plan.start).await?;
     }
-    let received_body = receive(&queue, body, state, plan.start).await?;
+    let received_body = receive(&queue, body, state, MAX_FILE_BYTES.saturating_sub(plan.start)).await?;
     let Some(reader) = old_content else {
         return queue.call(move || finish(&call, plan, received_body.into_sink()?)).await;
     };
@@ -186,16 +186,20 @@ async fn store(
 pub(crate) async fn receive_new(
     call: &DavCall,
     body: Incoming,
+    max_bytes: u64,
 ) -> Result<ReceivedBody<UploadState>, Failure> {
     let drive = &call.service.drive;
     let len_bytes = body.size_hint().exact();
+    if len_bytes.is_some_and(|len_bytes| len_bytes > max_bytes) {
+        return Err(too_large());
+    }
     if let Some(len_bytes) = len_bytes
         && drive.quota().may_limit()
     {
         let drive = drive.clone();
         call.queue.call::<_, Error>(move || drive.quota().check_room(len_bytes)).await?;
     }
-    receive(&call.queue, body, UploadState::new(call), 0).await
+    receive(&call.queue, body, UploadState::new(call), max_bytes.min(MAX_FILE_BYTES)).await
 }
 
 /// Copies a range of the old file into the upload. Each step is bounded, so the copy stops if the client
@@ -349,10 +353,10 @@ async fn receive(
     queue: &UserQueue,
     mut body: Incoming,
     state: UploadState,
-    start: u64,
+    max_bytes: u64,
 ) -> Result<ReceivedBody<UploadState>, Failure> {
     let mut writer = BodyWriter::new(queue, state);
-    let mut remaining = MAX_FILE_BYTES.saturating_sub(start);
+    let mut remaining = max_bytes;
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| Failure::bad_request(format!("request body: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };

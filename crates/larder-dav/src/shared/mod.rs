@@ -55,8 +55,8 @@ pub struct SharedNode {
     pub account_check: AccountCheck,
     /// A human-readable note on who shared the node and when the link expires.
     pub description: String,
-    /// True if visitors can upload files to the folder through a form.
-    pub allows_upload: bool,
+    /// How many more bytes visitors can upload to the folder, or 0 if it accepts no uploads.
+    pub upload_bytes_left: u64,
     /// True if the page of a folder shows thumbnails.
     pub shows_thumbnails: bool,
 }
@@ -117,7 +117,7 @@ impl ShareService {
     async fn read(&self, head: request::Parts, shared: SharedNode) -> Result<Response<Body>, Failure> {
         let is_archive = head.uri.query() == Some(ARCHIVE_QUERY);
         let node = shared.node.clone();
-        let form = if shared.allows_upload { UPLOAD_FORM } else { "" };
+        let form = if shared.upload_bytes_left > 0 { UPLOAD_FORM } else { "" };
         let audience = if shared.shows_thumbnails { PageAudience::Gallery } else { PageAudience::Visitors };
         let texts =
             PageTexts { name: shared.name.clone(), description: shared.description.clone(), form, audience };

@@ -30,6 +30,8 @@ pub struct DropFolder {
     call: Arc<DavCall>,
     folder: NodeId,
     publisher: FilePublisher,
+    /// The size at which a file is rejected early, in bytes. The publisher enforces the link's total.
+    max_file_bytes: u64,
     /// Memory for bytes that have arrived and are not stored yet.
     _reservation: Reservation,
 }
@@ -49,9 +51,16 @@ impl ShareService {
         let request_line = RequestLine::new(head.method.clone(), redact_secret(&head.uri, &shared));
         let prepare = async {
             let folder = shared.node.id;
+            let max_file_bytes = shared.upload_bytes_left;
             let call = self.call(head, shared)?;
             let reservation = call.queue.reserve(BODY_WRITER_BYTES).await?;
-            Ok::<_, Failure>(DropFolder { call, folder, publisher, _reservation: reservation })
+            Ok::<_, Failure>(DropFolder {
+                call,
+                folder,
+                publisher,
+                max_file_bytes,
+                _reservation: reservation,
+            })
         };
         prepare.await.map_err(|failure| rejection(failure, &request_line))
     }
@@ -96,12 +105,12 @@ impl DropFolder {
     ) -> Pin<Box<dyn Future<Output = Result<Name, Rejection>> + Send + '_>> {
         Box::pin(async move {
             let added = self.receive(without_leading_dot(name), body).await;
-            added.map_err(|failure| rejection(without_quota_details(failure), &self.call.request_line()))
+            added.map_err(|failure| rejection(for_visitors(failure), &self.call.request_line()))
         })
     }
 
     async fn receive(&self, name: Name, body: Incoming) -> Result<Name, Failure> {
-        let received = put::receive_new(&self.call, body).await?;
+        let received = put::receive_new(&self.call, body, self.max_file_bytes).await?;
         let call = self.call.clone();
         let parent = self.folder;
         let publisher = self.publisher.clone();
@@ -123,12 +132,14 @@ fn without_leading_dot(name: Name) -> Name {
     }
 }
 
-/// Removes the project's quota and usage from the error message, because visitors must not see them.
-fn without_quota_details(failure: Failure) -> Failure {
-    if failure.status() == StatusCode::INSUFFICIENT_STORAGE {
-        failure.with_message("there is not enough space for this file")
-    } else {
-        failure
+/// Rewords errors about size. Visitors must not see the project's quota and usage.
+fn for_visitors(failure: Failure) -> Failure {
+    match failure.status() {
+        StatusCode::INSUFFICIENT_STORAGE => failure.with_message("there is not enough space for this file"),
+        StatusCode::PAYLOAD_TOO_LARGE => {
+            failure.with_message("this file exceeds the link's upload limit: ask the sender for a new link")
+        }
+        _ => failure,
     }
 }
 

@@ -29,7 +29,7 @@ pub(crate) fn share(server: &Server, node: &Node) -> Server {
             base_path: String::new(),
             account_check: AccountCheck::default(),
             description: "<ann>".to_owned(),
-            allows_upload: false,
+            upload_bytes_left: 0,
             shows_thumbnails: true,
         };
         async move { service.show(request.into_parts().0, shared).await }

@@ -135,7 +135,7 @@ impl Shares {
             };
             queue.call(record_visit).await?;
         }
-        let ShareTarget { drive, node, name, is_full } = share_target;
+        let ShareTarget { drive, node, name, upload_bytes_left } = share_target;
         let shared = SharedNode {
             id: link.id.clone(),
             secret: Name::new(&secret)?,
@@ -145,7 +145,7 @@ impl Shares {
             base_path: BasePath::from_request(request.extensions()).to_owned(),
             account_check,
             description: describe_link(&link),
-            allows_upload: link.kind.allows_upload() && !is_full,
+            upload_bytes_left,
             // Links with a download limit show no thumbnails, because each thumbnail would count as a
             // download.
             shows_thumbnails: link.downloads_left.is_none(),
@@ -154,7 +154,7 @@ impl Shares {
         if !link.kind.allows_upload() || (link.kind.allows_read() && is_read) {
             return self.show(request, shared, &link, client.address).await;
         }
-        if is_full {
+        if upload_bytes_left == 0 {
             return Ok(upload_page::limit_reached_page());
         }
         let services = self.auth.services().clone();

@@ -46,6 +46,9 @@ pub struct ShareLink {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "files")]
     pub max_uploads: Option<u64>,
+    /// The total size of the files that can be uploaded through the link, in bytes. `None` means 10 GiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_upload_bytes: Option<u64>,
     /// Set for a parcel: a one-time link whose file is deleted when the link expires. Holds the file's
     /// version, and the file is only deleted if it still has that version.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,24 +1,26 @@
-//! Publishes files uploaded through a share link, up to the link's file limit.
+//! Publishes files uploaded through a share link, up to the link's limits on files and bytes.
 //!
-//! The link is stored in the server's catalog, but its file counter is in the project's catalog, so that one
+//! The link is stored in the server's catalog, but its counters are in the project's catalog, so that one
 //! commit can both add a file and count it.
 
 use super::ShareLinks;
 use crate::records::{GuardRecord, RecordChanges, ShareLink, Stored};
-use larder_core::{Error, ErrorCode, ErrorParams, Name, Result};
+use larder_core::{Error, ErrorCode, ErrorKind, ErrorParams, Name, Result};
 use larder_drive::{Actor, Drive, FinalizedUpload, WriteTarget};
 use larder_store::Durability;
 
 /// The default limit on files uploaded through a link.
 pub(super) const DEFAULT_FILE_LIMIT: u64 = 10_000;
+/// The default limit on the total size of the files uploaded through a link, in bytes.
+const DEFAULT_BYTE_LIMIT: u64 = 10 << 30;
 
 impl ShareLinks {
     /// Publishes a file uploaded through a link, as [`FinalizedUpload::publish_with_unique_name`] does, and
     /// counts it. Returns the file's name.
     ///
     /// # Errors
-    /// `Denied` if the link has reached its file limit; errors from
-    /// [`FinalizedUpload::publish_with_unique_name`] and the catalog.
+    /// `Denied` if the link has reached its file limit; `TooLarge` if the file exceeds the bytes that the
+    /// link has left; errors from [`FinalizedUpload::publish_with_unique_name`] and the catalog.
     pub fn publish_upload(
         &self,
         link: &ShareLink,
@@ -29,43 +31,54 @@ impl ShareLinks {
         let records = self.records.with_catalog(self.drives.open(link.project)?.shared_catalog());
         // One file at a time: concurrent commits would conflict on the counter.
         let _lock = self.upload_locks.lock(&link.id)?;
-        let counter = records.guard(&counter_name(link))?;
+        let counter = records.guard(&file_counter(link))?;
         let max = file_limit(link);
         if counter.record.count >= max {
             return Err(Error::denied(format!("this link has reached its limit of {max} files"))
                 .with_code(ErrorCode::LinkFull)
                 .with_params(ErrorParams::max(max)));
         }
+        let bytes = records.guard(&byte_counter(link))?;
+        let total_bytes = bytes.record.count.saturating_add(content.root().size_bytes);
+        if total_bytes > byte_limit(link) {
+            return Err(Error::new(ErrorKind::TooLarge, "this file exceeds the link's upload limit"));
+        }
         let mut changes = RecordChanges::default();
         changes.set_count(&counter, counter.record.count + 1);
+        changes.set_count(&bytes, total_bytes);
         let (expect, ops) = records.commit_parts(changes);
         target.expect.extend(expect);
         content.publish_with_unique_name(actor, target, ops)
     }
 
-    /// Returns true if an upload link has reached its file limit.
-    pub(super) fn is_full(&self, link: &ShareLink, drive: &Drive) -> Result<bool> {
+    /// Returns how many more bytes a link accepts, or 0 if it accepts no more files.
+    pub(super) fn upload_bytes_left(&self, link: &ShareLink, drive: &Drive) -> Result<u64> {
         if !link.kind.allows_upload() {
-            return Ok(false);
+            return Ok(0);
         }
         let records = self.records.with_catalog(drive.shared_catalog());
-        Ok(records.guard(&counter_name(link))?.record.count >= file_limit(link))
+        if records.guard(&file_counter(link))?.record.count >= file_limit(link) {
+            return Ok(0);
+        }
+        Ok(byte_limit(link).saturating_sub(records.guard(&byte_counter(link))?.record.count))
     }
 
-    /// Removes the file counter of a link that was removed.
-    pub(super) fn remove_file_counter(&self, link: &ShareLink) {
+    /// Removes the counters of a link that was removed.
+    pub(super) fn remove_counters(&self, link: &ShareLink) {
         if !link.kind.allows_upload() {
             return;
         }
         let remove = || {
             let records = self.records.with_catalog(self.drives.open(link.project)?.shared_catalog());
             let mut changes = RecordChanges::default();
-            changes.remove_unchecked(GuardRecord::TABLE, counter_name(link).into_bytes());
+            for counter in [file_counter(link), byte_counter(link)] {
+                changes.remove_unchecked(GuardRecord::TABLE, counter.into_bytes());
+            }
             records.commit_with(changes, Durability::Process)
         };
         if let Err(error) = remove() {
-            // The leftover counter is only a few bytes, and is removed with the project.
-            tracing::debug!(%error, link = %link.id, "cannot remove the file counter of a link");
+            // The leftover counters are only a few bytes, and are removed with the project.
+            tracing::debug!(%error, link = %link.id, "cannot remove the counters of a link");
         }
     }
 }
@@ -74,7 +87,17 @@ fn file_limit(link: &ShareLink) -> u64 {
     link.max_uploads.unwrap_or(DEFAULT_FILE_LIMIT)
 }
 
+/// Returns the limit on the total size of the files uploaded through a link.
+pub(super) fn byte_limit(link: &ShareLink) -> u64 {
+    link.max_upload_bytes.unwrap_or(DEFAULT_BYTE_LIMIT)
+}
+
+/// Returns the name of the guard record that counts the bytes uploaded through a link.
+fn byte_counter(link: &ShareLink) -> String {
+    format!("link-bytes/{}", link.id)
+}
+
 /// Returns the name of the guard record that counts the files uploaded through a link.
-fn counter_name(link: &ShareLink) -> String {
+fn file_counter(link: &ShareLink) -> String {
     format!("link-files/{}", link.id)
 }

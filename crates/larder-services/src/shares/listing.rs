@@ -1,6 +1,6 @@
 //! Lists share links, either by project or by creator across all projects.
 
-use super::{ShareLinks, secret_context};
+use super::{ShareLinks, incoming, secret_context};
 use crate::access::{ProjectAction, authorize};
 use crate::callers::Caller;
 use crate::records::{LinkVisits, MemberRecord, RecordPage, ShareLink, Versioned, project_range};
@@ -110,6 +110,7 @@ impl ShareLinks {
         };
         let visits: Option<Versioned<LinkVisits>> = self.records.find(&link.key)?;
         let secret = decrypted.and_then(|secret| String::from_utf8(secret).ok());
+        let upload_bytes = link.kind.allows_upload().then(|| incoming::byte_limit(&link));
         Ok(Share {
             id: link.id,
             project: self.records.project(link.project)?.record.id,
@@ -122,6 +123,7 @@ impl ShareLinks {
             password: link.password_hash.is_some(),
             downloads: link.downloads_left,
             files: link.max_uploads,
+            upload_bytes,
             link: secret.map(|secret| format!("{}/s/{secret}", self.public_url)),
             opened: visits.as_ref().map_or(0, |visits| visits.record.count),
             last_opened_at: visits.map(|visits| time::rfc3339(visits.record.last_visit_at)),

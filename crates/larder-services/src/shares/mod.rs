@@ -70,7 +70,7 @@ impl ShareLinks {
     ///
     /// # Errors
     /// Errors from [`authorize`]; `NotFound` for an unknown project or path; `Invalid` for an expiry in the
-    /// past, a bad password, an upload link to a file, or a download or file limit that allows nothing;
+    /// past, a bad password, an upload link to a file, or a limit that allows nothing;
     /// `Denied` if the project has 1,000 links; store errors.
     pub fn create(
         &self,
@@ -78,7 +78,7 @@ impl ShareLinks {
         project: &str,
         new_share: &NewShare,
     ) -> Result<Prepared<(ShareLink, String)>> {
-        let NewShare { path, kind, expires, password, downloads, files, parcel } = new_share;
+        let NewShare { path, kind, expires, password, downloads, files, upload_bytes, parcel } = new_share;
         let is_parcel = parcel.unwrap_or_default();
         let path = &DrivePath::from_text(path).map_err(|error| Error::invalid(format!("path: {error}")))?;
         let kind = kind.unwrap_or_default();
@@ -89,7 +89,7 @@ impl ShareLinks {
         if is_parcel {
             parcels::check_parcel_file(&node, *downloads, self.clock.now())?;
         }
-        self.check_limits(kind, expires, *downloads, *files)?;
+        self.check_limits(kind, expires, *downloads, *files, *upload_bytes)?;
         // Require the account and the membership to be unchanged, so that the commit fails and creates no
         // link if the member is removed concurrently.
         let account = self.records.user(&caller.user)?;
@@ -124,6 +124,7 @@ impl ShareLinks {
             downloads_left: downloads.or(is_parcel.then_some(1)),
             parcel_version: is_parcel.then_some(node.version),
             max_uploads: kind.allows_upload().then(|| files.unwrap_or(incoming::DEFAULT_FILE_LIMIT)),
+            max_upload_bytes: *upload_bytes,
             unknown_fields: UnknownFields::new(),
         };
         let mut changes = RecordChanges::default();
@@ -179,6 +180,7 @@ impl ShareLinks {
         expires: Option<Timestamp>,
         downloads: Option<u64>,
         files: Option<u64>,
+        upload_bytes: Option<u64>,
     ) -> Result<()> {
         if expires.is_some_and(|expires_at| expires_at <= self.home.retention().accepted_now()) {
             return Err(Error::invalid("expires: expected a time in the future"));
@@ -186,8 +188,12 @@ impl ShareLinks {
         if downloads == Some(0) || (downloads.is_some() && !kind.allows_read()) {
             return Err(Error::invalid("downloads: expected at least 1, on a link that allows downloads"));
         }
-        if files == Some(0) || (files.is_some() && !kind.allows_upload()) {
-            return Err(Error::invalid("files: expected at least 1, on a link that accepts uploads"));
+        for (field, limit) in [("files", files), ("upload_bytes", upload_bytes)] {
+            if limit == Some(0) || (limit.is_some() && !kind.allows_upload()) {
+                return Err(Error::invalid(format!(
+                    "{field}: expected at least 1, on a link that accepts uploads"
+                )));
+            }
         }
         Ok(())
     }
@@ -230,7 +236,7 @@ impl ShareLinks {
         }
         changes.set_count(&guard, guard.record.count.saturating_sub(links.len() as u64));
         self.records.commit(changes)?;
-        links.iter().for_each(|link| self.remove_file_counter(&link.record));
+        links.iter().for_each(|link| self.remove_counters(&link.record));
         Ok(())
     }
 }

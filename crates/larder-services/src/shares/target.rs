@@ -22,8 +22,8 @@ pub struct ShareTarget {
     pub node: Node,
     /// The target's name, or the project name if the whole project is shared.
     pub name: Name,
-    /// True if the link has reached its limit of uploaded files.
-    pub is_full: bool,
+    /// How many more bytes visitors can upload. It is 0 once the link has reached one of its upload limits.
+    pub upload_bytes_left: u64,
 }
 
 impl ShareLinks {
@@ -61,8 +61,8 @@ impl ShareLinks {
             // of the remaining names.
             drive.catalog().names(node.id)?.into_iter().next().map(|(_, name)| name)
         };
-        let is_full = self.is_full(link, &drive)?;
-        Ok(ShareTarget { drive, node, name: name.ok_or_else(unknown_link)?, is_full })
+        let upload_bytes_left = self.upload_bytes_left(link, &drive)?;
+        Ok(ShareTarget { drive, node, name: name.ok_or_else(unknown_link)?, upload_bytes_left })
     }
 
     /// Repeats the permission check during a long request. Returns true if the link still exists and its
@@ -132,9 +132,9 @@ impl ShareLinks {
             let Some(Versioned { version, record }) = self.records.find::<ShareLink>(&link.key)? else {
                 return Ok(false);
             };
-            let Some(remaining) = record.downloads_left.unwrap_or_default().checked_sub(1) else {
-                return Ok(false);
-            };
+            // The limit may have been removed during the download.
+            let Some(downloads_left) = record.downloads_left else { return Ok(true) };
+            let Some(remaining) = downloads_left.checked_sub(1) else { return Ok(false) };
             let mut changes = RecordChanges::default();
             changes.put(
                 &ShareLink { downloads_left: Some(remaining), ..record },

@@ -4,7 +4,7 @@ use super::{ShareLinks, check_kind, incoming, share_event};
 use crate::callers::Caller;
 use crate::records::{Precondition, RecordChanges, ShareLink};
 use crate::{passwords, retry};
-use larder_core::Result;
+use larder_core::{Error, Result};
 use larder_rest_proto::{ShareUpdate, time};
 
 impl ShareLinks {
@@ -14,7 +14,7 @@ impl ShareLinks {
     /// Errors from `authorize`; `NotFound` for an unknown project or link; `Invalid` as for
     /// [`ShareLinks::create`]; store errors.
     pub fn change(&self, caller: &Caller, project: &str, id: &str, change: &ShareUpdate) -> Result<()> {
-        let ShareUpdate { kind, expires, password, downloads, files } = change;
+        let ShareUpdate { kind, expires, password, downloads, files, upload_bytes } = change;
         let expires = expires
             .as_ref()
             .map(|expires_at| time::parse_optional("expires", expires_at.as_deref()))
@@ -31,8 +31,17 @@ impl ShareLinks {
                 let node = drive.node(current.record.node)?;
                 check_kind(node.kind, kind, &drive.path_of(node.id)?)?;
             }
-            self.check_limits(kind, expires.flatten(), downloads.flatten(), *files)?;
+            self.check_limits(kind, expires.flatten(), downloads.flatten(), *files, *upload_bytes)?;
             let before = current.record;
+            if before.parcel_version.is_some() {
+                // A one-time link that was downloaded or revoked is stored as expired until the next sweep.
+                if before.expires.is_some_and(|expires_at| expires_at <= self.records.latest_now()) {
+                    return Err(Error::not_found(format!("there is no share link {id}")));
+                }
+                if downloads.is_some_and(|downloads| downloads != before.downloads_left) {
+                    return Err(Error::invalid("downloads: a one-time link allows exactly one download"));
+                }
+            }
             let files = files.or(before.max_uploads).unwrap_or(incoming::DEFAULT_FILE_LIMIT);
             let link = ShareLink {
                 kind,
@@ -40,6 +49,7 @@ impl ShareLinks {
                 password_hash: hash.clone().unwrap_or(before.password_hash),
                 downloads_left: downloads.unwrap_or(before.downloads_left).filter(|_| kind.allows_read()),
                 max_uploads: kind.allows_upload().then_some(files),
+                max_upload_bytes: upload_bytes.or(before.max_upload_bytes),
                 ..before
             };
             let mut changes = RecordChanges::default();

@@ -45,13 +45,15 @@ fn write_files(services: &Services, caller: &Caller, project: &str) -> Arc<Drive
     drive
 }
 
-/// Adds an empty file through an upload link and returns the file's name.
-fn add_file(services: &Services, link: &ShareLink, drive: &Arc<Drive>) -> Result<Name> {
+/// Adds a file through an upload link and returns the file's name.
+fn add_file(services: &Services, link: &ShareLink, drive: &Arc<Drive>, content: &[u8]) -> Result<Name> {
+    let mut upload = drive.upload();
+    upload.write(content)?;
     let name = Name::new("empty")?;
     let target = WriteTarget { parent: NodeId::ROOT, name, expect: Vec::new(), mtime: None, mode: 0o644 };
     services.shares().publish_upload(
         link,
-        drive.upload().finalize()?,
+        upload.finalize()?,
         &Actor::new(Frontend::Dav, 0, 0, "link"),
         target,
     )
@@ -267,6 +269,9 @@ fn download_limit_holds_under_concurrency() {
         clients.into_iter().map(|client| client.join().expect("no panic")).sum()
     });
     assert_eq!(counted, 5);
+    let no_limit = ShareUpdate { downloads: Some(None), ..ShareUpdate::default() };
+    services.shares().change(&ann, &project, &link.id, &no_limit).expect("the link is changed");
+    assert!(services.shares().count_download(&link).expect("it is readable"), "a running download continues");
     let (unlimited, _) =
         create_link(&services, &ann, &project, &new_share("a")).expect("the link is created");
     assert!((0..9).all(|_| services.shares().count_download(&unlimited).expect("the record is readable")));
@@ -282,15 +287,15 @@ fn upload_link_enforces_its_file_limit() {
     let drive = write_files(&services, &ann, &project);
     let limited = NewShare { kind: Some(ShareKind::Upload), files: Some(5), ..new_share("") };
     let (link, secret) = create_link(&services, &ann, &project, &limited).expect("the link is created");
-    let is_full = || open(&services, &secret).expect("it is there").is_full;
+    let is_full = || open(&services, &secret).expect("it is there").upload_bytes_left == 0;
     assert!(!is_full());
     let added: usize = std::thread::scope(|scope| {
-        let add = || (0..3).filter(|_| add_file(&services, &link, &drive).is_ok()).count();
+        let add = || (0..3).filter(|_| add_file(&services, &link, &drive, b"").is_ok()).count();
         let clients: Vec<_> = (0..4).map(|_| scope.spawn(add)).collect();
         clients.into_iter().map(|client| client.join().expect("no panic")).sum()
     });
     assert_eq!((added, is_full()), (5, true));
-    assert_eq!(error_kind(add_file(&services, &link, &drive)), ErrorKind::Denied);
+    assert_eq!(error_kind(add_file(&services, &link, &drive, b"")), ErrorKind::Denied);
     drive.resolve(&DrivePath::parse("empty (5)").expect("it is valid")).expect("the last file is there");
 
     let counter_record = || {
@@ -303,6 +308,46 @@ fn upload_link_enforces_its_file_limit() {
         let wrong = NewShare { kind: Some(kind), files: Some(max_files), ..new_share("") };
         assert_eq!(error_kind(create_link(&services, &ann, &project, &wrong)), ErrorKind::Invalid);
     }
+}
+
+#[test]
+fn every_upload_link_has_a_byte_limit() {
+    let (services, _) = services();
+    let [ann] = users(&services, ["ann"]);
+    let project = add_project(&services, &ann, "photos").id;
+    let drive = write_files(&services, &ann, &project);
+    let (link, secret) = create_link(&services, &ann, &project, &new_share("")).expect("the link is created");
+    let change = |change| services.shares().change(&ann, &project, &link.id, &change).expect("it is changed");
+    let bytes_left = || open(&services, &secret).expect("it is there").upload_bytes_left;
+    assert_eq!(bytes_left(), 0);
+    // Like the links of older releases, this link has no stored limit.
+    change(ShareUpdate { kind: Some(ShareKind::Upload), ..ShareUpdate::default() });
+    assert_eq!(bytes_left(), 10 << 30);
+
+    change(ShareUpdate { upload_bytes: Some(10), ..ShareUpdate::default() });
+    let link = services.shares().find_by_secret(&secret).expect("it still opens");
+    let add = |content: &[u8]| add_file(&services, &link, &drive, content);
+    add(b"123456").expect("the file fits");
+    assert_eq!((error_kind(add(b"12345")), bytes_left()), (ErrorKind::TooLarge, 4));
+    add(b"1234").expect("the file fits");
+    assert_eq!(bytes_left(), 0);
+}
+
+#[test]
+fn update_cannot_make_a_parcel_work_twice() {
+    let (services, _) = services();
+    let [ann] = users(&services, ["ann"]);
+    let project = add_project(&services, &ann, "photos").id;
+    write_files(&services, &ann, &project);
+    let parcel = NewShare { parcel: Some(true), ..new_share("a") };
+    let (link, _) = create_link(&services, &ann, &project, &parcel).expect("the link is created");
+    let rejection = |change| error_kind(services.shares().change(&ann, &project, &link.id, &change));
+    for downloads in [Some(2), None] {
+        let more = ShareUpdate { downloads: Some(downloads), ..ShareUpdate::default() };
+        assert_eq!(rejection(more), ErrorKind::Invalid);
+    }
+    services.shares().remove(&ann, &project, &link.id).expect("the link is revoked");
+    assert_eq!(rejection(ShareUpdate { expires: Some(None), ..ShareUpdate::default() }), ErrorKind::NotFound);
 }
 
 #[test]
