@@ -35,7 +35,7 @@ use larder_services::{Services, ServicesSettings};
 use larder_thumbnails::{ThumbnailCipher, Thumbnails};
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket};
@@ -122,7 +122,7 @@ impl HttpServer {
         let budget = MemoryBudget::default();
         let dav = larder_dav::DavSettings {
             budget: budget.clone(),
-            thumbnails: Some(thumbnails(&services, metrics.opened.data())),
+            thumbnails: Some(thumbnails(&services, metrics.opened.thumbnails_folder())),
             ..larder_dav::DavSettings::home(uid, gid, random)
         };
         let user_limiter = Some(user_limiter(limiter.clone(), services.clone()));
@@ -197,9 +197,9 @@ impl ThumbnailCipher for SecretCipher {
     }
 }
 
-/// Opens the thumbnail cache in a data directory.
-fn thumbnails(services: &Arc<Services>, data: &Path) -> Arc<Thumbnails> {
-    Arc::new(Thumbnails::new(data.join("thumbnails"), Box::new(SecretCipher(services.clone()))))
+/// Opens the thumbnail cache in `folder`.
+fn thumbnails(services: &Arc<Services>, folder: PathBuf) -> Arc<Thumbnails> {
+    Arc::new(Thumbnails::new(folder, Box::new(SecretCipher(services.clone()))))
 }
 
 /// Wraps the health monitor for use by the REST API.

@@ -251,11 +251,7 @@ fn dav_user(caller: &Caller, role: Role) -> User {
 /// Returns the offset that is added to a project's node IDs to make them unique on this server. It is a hash,
 /// so it does not reveal how many projects exist.
 pub(crate) fn id_offset(project: &ProjectHandle) -> u64 {
-    if project.number == ProjectNumber::HOME {
-        return 0;
-    }
-    let hash = blake3::hash(project.id.as_bytes());
-    u64::from_be_bytes(hash.as_bytes()[..8].try_into().expect("the range has 8 bytes"))
+    larder_services::id_offset(project.number, &project.id)
 }
 
 /// Returns the action that a request performs on a project. Writes by viewers are rejected by the service

@@ -63,7 +63,7 @@ pub use audit::{AuditFilter, AuditLog};
 pub use callers::{
     ANONYMOUS, AccountFingerprint, Caller, Callers, Credentials, OPERATOR, RECENT_LOGIN_WINDOW, SERVER,
 };
-pub use drives::Drives;
+pub use drives::{Drives, id_offset};
 pub use hosts::{CacheLink, Caches, HostConnection, HostDevices, HostInfo};
 pub use idempotency::{
     IdempotencyStore, IdempotentRequest, MultiStepRequest, PriorResponse, RequestIdentity, StepIds,

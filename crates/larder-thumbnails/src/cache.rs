@@ -72,6 +72,16 @@ impl ThumbnailCache {
         Ok(())
     }
 
+    /// Deletes the files whose name `is_kept` rejects.
+    pub(crate) fn retain(&self, is_kept: &dyn Fn(&str) -> bool) -> io::Result<()> {
+        for entry in self.list_entries()? {
+            if !is_kept(&entry.path.file_name().unwrap_or_default().to_string_lossy()) {
+                fs::remove_file(entry.path)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Evicts the least recently used files. Returns the total size of the remaining files.
     fn evict_oldest(&self) -> io::Result<u64> {
         let mut entries = self.list_entries()?;

@@ -1,8 +1,8 @@
 //! Generates and caches thumbnails for file listings and photo galleries.
 //!
 //! Start with [`Thumbnails`], which generates a thumbnail of a [`ThumbnailSource`] on demand in one of the sizes in
-//! [`ThumbnailSize`], and caches it under the content's digest. Thumbnails can always be regenerated, so they are not
-//! backed up, and `cache` evicts the least recently used ones.
+//! [`ThumbnailSize`], and caches it under its [`ThumbnailKey`]. Thumbnails can always be regenerated, so they
+//! are not backed up, and `cache` evicts the least recently used ones.
 //!
 //! Image decoders are large, and their input comes from anyone who can add a file. They therefore run in a
 //! sandboxed child process that has no access to files or the network, and limited memory and time. The child
@@ -46,11 +46,11 @@ pub use decoder::decoder;
 
 use bytes::Bytes;
 use cache::ThumbnailCache;
-use larder_core::{Result, hex, stop};
+use larder_core::{Error, NodeId, Result, hex, stop};
 use parking_lot::{Condvar, Mutex};
 use std::collections::HashSet;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tool::ExternalTool;
 
@@ -104,10 +104,44 @@ pub trait ThumbnailCipher: Send + Sync {
     fn decrypt(&self, name: &str, ciphertext: Vec<u8>) -> Result<Option<Vec<u8>>>;
 }
 
+/// Identifies the content that a thumbnail shows. The digest alone is not enough, because a device can claim
+/// to host content of which it only knows the digest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct ThumbnailKey {
+    /// Identifies the project.
+    pub project: u64,
+    /// The file.
+    pub node: NodeId,
+    /// The digest of the file's content.
+    pub digest: [u8; 16],
+}
+
+impl ThumbnailKey {
+    fn file_name(&self, size: ThumbnailSize) -> String {
+        format!("{}-{}-{}-{}", hex::encode(&self.digest), self.project, self.node.0, size.pixels())
+    }
+
+    fn from_file_name(name: &str) -> Option<Self> {
+        let [digest, project, node, _] = name.split('-').collect::<Vec<_>>()[..] else { return None };
+        let digest = hex::decode(digest)?.try_into().ok()?;
+        Some(Self { project: project.parse().ok()?, node: NodeId(node.parse().ok()?), digest })
+    }
+}
+
+/// Deletes the thumbnails in `folder` whose key `is_current` rejects. This is safe while a [`Thumbnails`]
+/// uses the folder.
+///
+/// # Errors
+/// Disk errors.
+pub fn remove_stale(folder: &Path, is_current: &dyn Fn(ThumbnailKey) -> bool) -> Result<()> {
+    let is_kept = |name: &str| ThumbnailKey::from_file_name(name).is_some_and(is_current);
+    ThumbnailCache::new(folder.to_owned()).retain(&is_kept).map_err(|e| Error::io("removing thumbnails", e))
+}
+
 /// The content of a file to generate a thumbnail for.
 pub trait ThumbnailSource {
-    /// Returns a digest that uniquely identifies the content.
-    fn digest(&self) -> [u8; 16];
+    /// Returns the key under which the thumbnail is cached.
+    fn key(&self) -> ThumbnailKey;
 
     /// Returns the length in bytes.
     fn size_bytes(&self) -> u64;
@@ -120,9 +154,9 @@ pub trait ThumbnailSource {
 pub struct Thumbnails {
     cache: ThumbnailCache,
     cipher: Box<dyn ThumbnailCipher>,
-    /// The digests of contents that a decoder has rejected. They are not stored on disk, because a tool reports
+    /// The contents that a decoder has rejected. They are not stored on disk, because a tool reports
     /// a missing codec or a lack of threads in the same way as corrupt content.
-    undecodable: Mutex<HashSet<[u8; 16]>>,
+    undecodable: Mutex<HashSet<ThumbnailKey>>,
     /// The number of CPUs available for decoding.
     free_cpus: Mutex<usize>,
     cpu_released: Condvar,
@@ -154,13 +188,14 @@ impl Thumbnails {
     /// `Unavailable` if the decoder could not start or was killed; errors from reading the content, and from
     /// [`larder_core::stop::check`].
     pub fn get(&self, content: &dyn ThumbnailSource, size: ThumbnailSize) -> Result<Option<Vec<u8>>> {
-        let name = format!("{}-{}", hex::encode(&content.digest()), size.pixels());
+        let key = content.key();
+        let name = key.file_name(size);
         if let Some(ciphertext) = self.cache.read(&name)
             && let Some(cached) = self.cipher.decrypt(&name, ciphertext)?
         {
             return Ok(Some(cached));
         }
-        if self.undecodable.lock().contains(&content.digest()) {
+        if self.undecodable.lock().contains(&key) {
             return Ok(None);
         }
         let first_bytes = content.read(0)?;
@@ -184,7 +219,7 @@ impl Thumbnails {
             if undecodable.len() >= MAX_UNDECODABLE {
                 undecodable.clear();
             }
-            undecodable.insert(content.digest());
+            undecodable.insert(key);
         }
         Ok(thumbnail)
     }

@@ -2,7 +2,7 @@
 
 use crate::support::http::Client;
 use crate::support::server::TestEnv;
-use crate::support::{missing_requirement, process, skip};
+use crate::support::{eventually, missing_requirement, process, skip};
 use std::process::Command;
 
 /// A 1×1 white image. Source: GIF89a.
@@ -70,6 +70,28 @@ fn thumbnails_are_cacheable_jpegs() {
 }
 
 #[test]
+fn thumbnails_belong_to_their_file_and_are_deleted_with_it() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let mut client = server.client();
+    env.run(&["project", "add", "other", "--owner", "admin"], TIMEOUT_S).ok();
+    let list = |folder| std::fs::read_dir(folder).expect("the folder is listed").flatten();
+    let cached = || list(env.data_dir().join("thumbnails")).flat_map(|folder| list(folder.path())).count();
+    for project in ["home", "other"] {
+        client.ok("PUT", &format!("/dav/{project}/a.gif"), &[], GIF);
+        client.ok("GET", &format!("/dav/{project}/a.gif?thumb=64"), &[], b"");
+    }
+    env.run(&["admin", "gc"], TIMEOUT_S).ok();
+    assert_eq!(cached(), 2, "projects do not share thumbnails");
+    client.ok("DELETE", "/dav/other/a.gif", &[], b"");
+    // A purge skips files that a finished request has not released yet.
+    assert!(eventually(|| {
+        env.run(&["deleted", "--purge"], TIMEOUT_S);
+        cached() == 1
+    }));
+}
+
+#[test]
 fn external_tools_create_thumbnails_for_other_formats() {
     if let Some(reason) = missing_requirement(false, &["ffmpeg", "heif-enc", "heif-thumbnailer", "pdftoppm"])
     {
@@ -115,12 +137,17 @@ fn decoders_work_under_the_system_call_filter_of_the_service() {
         let mut python = Command::new("python3");
         python.args(["-c", UNDER_UNIT, unit]).arg(crate::support::server::binary()).arg(task);
         // As in the server, the input is a file in memory.
-        let input = rustix::fs::memfd_create("content", rustix::fs::MemfdFlags::CLOEXEC).expect("it is created");
+        let input =
+            rustix::fs::memfd_create("content", rustix::fs::MemfdFlags::CLOEXEC).expect("it is created");
         rustix::io::pwrite(&input, content, 0).expect("the content is written");
         python.stdin(input).output().expect("python starts").status.code()
     };
     for (task, content) in [("64", GIF), ("/usr/bin/pdftoppm", PDF.as_bytes())] {
-        assert_eq!(exit_code(include_str!("../../../systemd/larder.service"), task, content), Some(0), "{task}");
+        assert_eq!(
+            exit_code(include_str!("../../../systemd/larder.service"), task, content),
+            Some(0),
+            "{task}"
+        );
     }
     let without_sandbox = "SystemCallFilter=@system-service\nSystemCallFilter=~seccomp";
     assert_eq!(exit_code(without_sandbox, "64", GIF), Some(127), "the content must not be blamed");

@@ -20,7 +20,7 @@ use crate::remote::session::{MirrorDeps, MirrorSettings, RemoteSession};
 use larder_backends::postgres::PrimaryLease;
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, Timestamp};
 use larder_drive::maintenance::{GcReport, Maintenance, ScrubReport, TaskProgress};
-use larder_drive::{Clock, Drive, DriveDeps, DriveSettings};
+use larder_drive::{Clock, Drive, DriveDeps, DriveSettings, is_purged};
 use larder_policy::Rate;
 use larder_server::lease_gate::LeaseGate;
 use larder_services::{Services, ServicesDeps, ServicesSettings};
@@ -31,7 +31,7 @@ use larder_store::{Capacity, CapacityStore, KvCatalog, ProjectStore, Projects};
 use larder_sync::PublishSettings;
 use larder_sync::evictor::{self, Evictor};
 use parking_lot::Mutex;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::UNIX_EPOCH;
@@ -215,8 +215,36 @@ impl OpenDrive {
     }
 
     /// Purges expired history from all projects, and then collects garbage with
-    /// [`Maintenance::collect_garbage`].
+    /// [`Maintenance::collect_garbage`]. Also deletes the thumbnails of purged and replaced content.
     pub fn collect_garbage(&self, accept_clock: bool, progress: &dyn Fn(TaskProgress)) -> Result<GcReport> {
+        let collected = self.purge_and_collect(accept_clock, progress)?;
+        if let Err(error) = self.remove_stale_thumbnails() {
+            tracing::warn!(%error, "failed to remove thumbnails");
+        }
+        Ok(collected)
+    }
+
+    /// Returns the folder of the thumbnail cache.
+    pub fn thumbnails_folder(&self) -> PathBuf {
+        self.data().join("thumbnails")
+    }
+
+    fn remove_stale_thumbnails(&self) -> Result<()> {
+        let folder = self.thumbnails_folder();
+        if !folder.exists() {
+            return Ok(());
+        }
+        let drives = self.services()?.drives().by_id_offset()?;
+        // When in doubt, delete, because a thumbnail can be generated again.
+        larder_thumbnails::remove_stale(&folder, &|key| {
+            let Some(drive) = drives.get(&key.project) else { return false };
+            let Ok(file) = drive.catalog().node(key.node) else { return false };
+            file.manifest_root().is_some_and(|root| root.digest() == key.digest)
+                && is_purged(drive.catalog(), &file).is_ok_and(|is_purged| !is_purged)
+        })
+    }
+
+    fn purge_and_collect(&self, accept_clock: bool, progress: &dyn Fn(TaskProgress)) -> Result<GcReport> {
         if !self.maintenance.projects.has_other_projects()? {
             return self.maintenance.collect_garbage(accept_clock, progress);
         }

@@ -45,6 +45,8 @@ pub struct SharedNode {
     pub secret: Name,
     /// The drive of the project.
     pub drive: Arc<Drive>,
+    /// The project's [`DavProject::id_offset`].
+    pub id_offset: u64,
     /// The file or folder.
     pub node: Node,
     /// The name shown to visitors.
@@ -173,9 +175,9 @@ impl ShareService {
     /// 400 or 404 for an invalid URL; 400 for invalid preconditions.
     fn call(&self, head: request::Parts, shared: SharedNode) -> Result<Arc<DavCall>, Failure> {
         let uri = redact_secret(&head.uri, &shared);
-        let SharedNode { id, secret, drive, node, base_path, account_check, .. } = shared;
+        let SharedNode { id, secret, drive, id_offset, node, base_path, account_check, .. } = shared;
         let projects =
-            vec![DavProject { name: secret, role: Role::Viewer, id_offset: 0, audience: Audience::Member }];
+            vec![DavProject { name: secret, role: Role::Viewer, id_offset, audience: Audience::Member }];
         let settings = Arc::new(DavSettings { projects, base_path, ..self.settings.clone() });
         let drives = [drive.clone()].into();
         let pool = self.pool.clone();

@@ -10,7 +10,7 @@ use http::header::{self, HeaderValue};
 use http::{Method, Response, StatusCode};
 use larder_core::{Error, Node, Result};
 use larder_drive::{AvailabilityEstimator, Drive, FileReader, LocalState};
-use larder_thumbnails::{ThumbnailSize, ThumbnailSource};
+use larder_thumbnails::{ThumbnailKey, ThumbnailSize, ThumbnailSource};
 use std::sync::Arc;
 
 /// The Cache-Control value for requests that identify the file's content in the `v` parameter. The thumbnail
@@ -49,9 +49,10 @@ pub(crate) async fn response(
     let drive = call.service.drive.clone();
     let thumbnails = call.service.settings.thumbnails.clone();
     let file = node.clone();
+    let project = call.service.settings.projects[call.service.project].id_offset;
     let generate = move || match thumbnails {
         Some(thumbnails) if may_generate(&drive, &file, size)? => {
-            thumbnails.get(&FileContent { reader: drive.reader(&file)?, drive, file }, size)
+            thumbnails.get(&FileContent { reader: drive.reader(&file)?, drive, project, file }, size)
         }
         _ => Ok(None),
     };
@@ -87,20 +88,19 @@ fn may_generate(drive: &Arc<Drive>, file: &Node, size: ThumbnailSize) -> Result<
     Ok(AvailabilityEstimator::default().estimate(drive.chunks(), root)? == LocalState::Available)
 }
 
-fn digest(file: &Node) -> [u8; 16] {
-    file.manifest_root().map(larder_core::ManifestRoot::digest).unwrap_or_default()
-}
-
 /// The content of a file, for a thumbnail.
 struct FileContent {
     drive: Arc<Drive>,
+    /// The ID offset of the project, which is different for each project.
+    project: u64,
     file: Node,
     reader: FileReader,
 }
 
 impl ThumbnailSource for FileContent {
-    fn digest(&self) -> [u8; 16] {
-        digest(&self.file)
+    fn key(&self) -> ThumbnailKey {
+        let digest = self.file.manifest_root().map(larder_core::ManifestRoot::digest).unwrap_or_default();
+        ThumbnailKey { project: self.project, node: self.file.id, digest }
     }
 
     fn size_bytes(&self) -> u64 {

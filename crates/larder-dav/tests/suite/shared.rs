@@ -24,6 +24,7 @@ pub(crate) fn share(server: &Server, node: &Node) -> Server {
             id: "0123".to_owned(),
             secret: Name::new(SECRET).expect("the name is valid"),
             drive: drive.clone(),
+            id_offset: 0,
             name: node.name.clone().expect("the node has a name"),
             node,
             base_path: String::new(),

@@ -135,11 +135,12 @@ impl Shares {
             };
             queue.call(record_visit).await?;
         }
-        let ShareTarget { drive, node, name, upload_bytes_left } = share_target;
+        let ShareTarget { drive, id_offset, node, name, upload_bytes_left } = share_target;
         let shared = SharedNode {
             id: link.id.clone(),
             secret: Name::new(&secret)?,
             drive,
+            id_offset,
             node,
             name,
             base_path: BasePath::from_request(request.extensions()).to_owned(),

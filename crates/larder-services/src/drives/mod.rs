@@ -204,6 +204,18 @@ impl Drives {
         )
     }
 
+    /// Returns the drives that [`Drives::for_each_drive`] visits, by the [`id_offset`] of their project.
+    pub fn by_id_offset(&self) -> Result<HashMap<u64, Arc<Drive>>> {
+        let mut drives = HashMap::new();
+        self.records.for_each(|Versioned { record: project, .. }: Versioned<ProjectRecord>| {
+            if !project.is_purged {
+                drives.insert(id_offset(project.number, &project.id), self.open(project.number)?);
+            }
+            Ok(())
+        })?;
+        Ok(drives)
+    }
+
     fn maintain(&self, project: &ProjectRecord) -> Result<usize> {
         let drive = self.open(project.number)?;
         // If the retention period was shortened earlier, the shorter period may have taken effect by now.
@@ -247,4 +259,14 @@ impl Drives {
             .filter(|former| self.home.retention().accepted_now() < former.applies_until);
         former.map_or(configured_ns, |former| configured_ns.max(former.retention_ns))
     }
+}
+
+/// Returns a number that identifies a project without revealing how many projects exist. Added to the
+/// project's node IDs, it makes them unique across projects.
+pub fn id_offset(number: ProjectNumber, id: &str) -> u64 {
+    if number == ProjectNumber::HOME {
+        return 0;
+    }
+    let hash = blake3::hash(id.as_bytes());
+    u64::from_be_bytes(hash.as_bytes()[..8].try_into().expect("the range has 8 bytes"))
 }

@@ -6,7 +6,7 @@ use crate::access::ProjectAction;
 use crate::callers::Caller;
 use crate::passwords::verify_password;
 use crate::records::{LinkVisits, Precondition, RecordChanges, ShareLink, Versioned};
-use crate::retry;
+use crate::{id_offset, retry};
 use larder_core::{Error, ErrorCode, Name, Node, NodeId, Result};
 use larder_drive::{Drive, is_in_tree, is_purged};
 use larder_store::Durability;
@@ -18,6 +18,8 @@ use std::sync::Arc;
 pub struct ShareTarget {
     /// The project's drive.
     pub drive: Arc<Drive>,
+    /// The project's [`id_offset`].
+    pub id_offset: u64,
     /// The file or folder.
     pub node: Node,
     /// The target's name, or the project name if the whole project is shared.
@@ -52,8 +54,10 @@ impl ShareLinks {
         if is_purged(drive.catalog(), &node)? {
             return Err(unknown_link());
         }
+        let project = self.records.project(link.project)?.record;
+        let id_offset = id_offset(project.number, &project.id);
         let name = if node.id == NodeId::ROOT {
-            Some(Name::new(self.records.project(link.project)?.record.name)?)
+            Some(Name::new(project.name)?)
         } else if node.name.is_some() {
             node.name.clone()
         } else {
@@ -62,7 +66,7 @@ impl ShareLinks {
             drive.catalog().names(node.id)?.into_iter().next().map(|(_, name)| name)
         };
         let upload_bytes_left = self.upload_bytes_left(link, &drive)?;
-        Ok(ShareTarget { drive, node, name: name.ok_or_else(unknown_link)?, upload_bytes_left })
+        Ok(ShareTarget { drive, id_offset, node, name: name.ok_or_else(unknown_link)?, upload_bytes_left })
     }
 
     /// Repeats the permission check during a long request. Returns true if the link still exists and its
