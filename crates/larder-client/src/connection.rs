@@ -127,9 +127,10 @@ impl ApiClient {
     ///
     /// # Errors
     /// `Invalid` for an invalid certificate.
-    pub(crate) fn for_peer(&self, server: &str, trusted: TrustAnchor, peer_token: &str) -> Result<Self> {
-        let verifier = Verifier::new(vec![trusted])?;
-        let http = HttpClient::new(verifier.clone(), OPTIONS)?;
+    pub(crate) fn for_peer(&self, server: &str, fingerprint: [u8; 32], peer_token: &str) -> Result<Self> {
+        let verifier = Verifier::new(vec![TrustAnchor::Fingerprint(fingerprint)])?;
+        let name = larder_device_proto::listener_name(&fingerprint);
+        let http = HttpClient::new(verifier.clone(), OPTIONS)?.with_server_name(name);
         Ok(Self {
             http,
             verifier,

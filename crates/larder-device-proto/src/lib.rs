@@ -62,7 +62,7 @@ pub use origin::{
 };
 pub use peers::{
     MAX_PEER_LIST_BYTES, MAX_PEERS, WireListener, WirePeer, WirePeerAnnouncement, WirePeers, file_marker,
-    is_local, is_same_network,
+    is_local, is_same_network, listener_name,
 };
 pub use rules::RulesRecord;
 pub use slices::{SliceCipher, SliceRequest, SliceResponse, WantedSlices};

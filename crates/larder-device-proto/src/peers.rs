@@ -2,7 +2,7 @@
 //! introducing them, so that they can exchange chunks directly. See `crates/larder-device-proto/PROTOCOL.md`
 //! § Peers.
 
-use larder_core::{ChunkId, NodeId};
+use larder_core::{ChunkId, NodeId, hex};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 
@@ -76,6 +76,15 @@ impl WireListener {
         let is_fingerprint = digits.len() == FINGERPRINT_DIGITS && digits.iter().all(u8::is_ascii_hexdigit);
         (is_fingerprint && !self.addresses.is_empty()).then_some(self)
     }
+}
+
+/// Returns the TLS server name (SNI) of the listener with this certificate fingerprint. A listener responds
+/// only to this name, which strangers cannot know, because only peers get the fingerprint.
+pub fn listener_name(fingerprint: &[u8]) -> String {
+    format!(
+        "{}.invalid",
+        hex::encode(&blake3::derive_key("larder 2026 name of a listener", fingerprint)[..16])
+    )
 }
 
 /// Returns the marker that represents all chunks of a published file in a Bloom filter. Markers are needed

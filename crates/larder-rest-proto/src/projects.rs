@@ -29,6 +29,9 @@ pub struct Project {
     /// keeps that history. Null if no purge is pending.
     #[schema(format = DateTime)]
     pub history_purged_at: Option<String>,
+    /// True if devices of different members may download from each other on a local network.
+    #[serde(default)]
+    pub member_peers: bool,
     /// The number of members.
     pub members: u64,
     /// When a deleted project will be purged. Null if the project has not been deleted.
@@ -67,6 +70,10 @@ pub struct ProjectChange {
     #[serde(default, deserialize_with = "words::given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u32>)]
     pub history_days: Option<Option<u32>>,
+    /// Whether devices of different members may download from each other on a local network. Any member can
+    /// then find out which files the others have opened, and the names and addresses of their devices.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub member_peers: Option<bool>,
     /// If set, the update is rejected unless the project is at this version.
     pub if_version: Option<u64>,
 }

@@ -132,7 +132,7 @@ impl Projects {
         current: &Versioned<ProjectRecord>,
         change: ProjectChange,
     ) -> Result<Versioned<ProjectRecord>> {
-        let ProjectChange { name, quota: quota_bytes, history_days, .. } = change;
+        let ProjectChange { name, quota: quota_bytes, history_days, member_peers, .. } = change;
         let number = current.record.number;
         let action = if quota_bytes.is_some() { ProjectAction::Administer } else { ProjectAction::Manage };
         authorize(caller, number, self.access.role_in(number, &caller.user)?, action)?;
@@ -147,9 +147,11 @@ impl Projects {
             (name.is_some(), "name"),
             (quota_bytes.is_some(), "quota"),
             (history_days.is_some(), "history_days"),
+            (member_peers.is_some(), "member_peers"),
         ]);
         let mut after = current.record.clone();
         after.quota_bytes = quota_bytes.unwrap_or(after.quota_bytes);
+        after.member_peers = member_peers.unwrap_or(after.member_peers);
         let mut purge_at = None;
         if let Some(days) = history_days.filter(|days| *days != after.history_days) {
             purge_at = self.set_history_retention(&mut after, days);

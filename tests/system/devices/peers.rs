@@ -9,12 +9,13 @@ use crate::support::server::TestEnv;
 use crate::support::world::{Device, MIB, World};
 use crate::support::{eventually, within};
 use larder_core::{ChunkId, hex};
+use larder_device_proto::listener_name;
 use larder_http::client::{TrustAnchor, tls_config};
 use larder_policy::peers::BloomFilter;
 use rustls::{ClientConnection, StreamOwned};
 use serde_json::Value;
 use std::fs;
-use std::io::{BufReader, Write};
+use std::io::{BufReader, Read, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,7 +83,8 @@ impl PeerClient {
 
     fn request(&self, line: &str, body: &[u8]) -> TestResponse {
         let config = tls_config(vec![TrustAnchor::Fingerprint(self.fingerprint)]).expect("it is valid");
-        let tls = ClientConnection::new(Arc::new(config), self.address.ip().into()).expect("it is valid");
+        let name = listener_name(&self.fingerprint).try_into().expect("it is valid");
+        let tls = ClientConnection::new(Arc::new(config), name).expect("it is valid");
         let mut stream = StreamOwned::new(tls, connect(self.address).expect("it listens").into_inner());
         let fields = format!("Authorization: Bearer {}\r\nContent-Length: {}", self.token, body.len());
         let head = format!("{line} HTTP/1.1\r\nHost: peer\r\n{fields}\r\n\r\n");
@@ -130,6 +132,11 @@ fn device_serves_only_uploaded_data_and_only_to_peers() {
     let connect = || connect_from([127, 0, 0, 2].into(), peer.address).expect("the device listens");
     let _silent_strangers: Vec<_> = (0..250).map(|_| connect()).collect();
     assert!(peer.serves(&public), "idle strangers used up all connection slots");
+    let config = Arc::new(tls_config(vec![TrustAnchor::Fingerprint(peer.fingerprint)]).expect("it is valid"));
+    let mut scanner = connect().into_inner();
+    let mut hello = ClientConnection::new(config, peer.address.ip().into()).expect("it is valid");
+    hello.write_tls(&mut scanner).expect("the ClientHello is sent");
+    assert_eq!(scanner.read(&mut [0]).expect("the device hangs up"), 0, "a stranger got a response");
     let stranger = PeerClient { token: "0".repeat(64), ..peer };
     let rejected = stranger.request("POST /chunks/1", &ChunkId::from_body(&public).0);
     assert_eq!((rejected.status, rejected.body.len()), (403, 0));
@@ -199,6 +206,7 @@ fn fetch_falls_back_from_slow_or_dead_peers() {
 fn check_revocation(guest_is_seeder: bool) {
     let Some(world) = World::new() else { return };
     let video = put(&world, "film", 32 * MIB);
+    world.server_env.run(&["project", "change", "home", "--member-peers", "true"], TIMEOUT_SECS).ok();
     let add = ["user", "add", "guest", "--role", "viewer", "--password-stdin"];
     process::start(&mut world.server_env.command(&add)).feed(b"of the guest").finish(TIMEOUT_SECS).ok();
     let proxy = Proxy::start(world.server().address());

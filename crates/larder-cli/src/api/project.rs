@@ -13,6 +13,10 @@ use larder_services::HOME;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
+/// Tells an owner what `--member-peers` reveals.
+const MEMBER_PEERS_NOTE: &str = "Members' devices download from each other. Any member on the same network \
+    can find out which files the others have opened, and the names and addresses of their devices.\n";
+
 /// Manage projects and their members
 #[derive(Args, Debug)]
 pub struct ProjectArgs {
@@ -46,7 +50,7 @@ enum ProjectCommand {
         #[arg(long)]
         deleted: bool,
     },
-    /// Change the name, quota or history retention of a project
+    /// Change the name, quota, history retention or peers of a project
     Change {
         /// Project name or ID, as shown by `larder project list`
         project: String,
@@ -60,6 +64,10 @@ enum ProjectCommand {
         /// reduction takes effect after 7 days
         #[arg(long, value_name = "DAYS")]
         keep_days: Option<String>,
+        /// Let devices of different members download from each other on a local network. Any member can then
+        /// find out which files the others have opened
+        #[arg(long, value_name = "BOOL")]
+        member_peers: Option<bool>,
     },
     /// Transfer a project to another user, who accepts by running the same command
     Transfer {
@@ -103,10 +111,11 @@ impl ProjectArgs {
                 let path = if deleted { "/api/projects?deleted=true" } else { "/api/projects" };
                 context.show_entries(&Value::Array(server.list(path)?), format_projects)?;
             }
-            ProjectCommand::Change { project, name, quota, keep_days } => {
+            ProjectCommand::Change { project, name, quota, keep_days, member_peers } => {
                 let quota = quota.as_deref().map(parse_quota).transpose()?;
                 let history_days = keep_days.as_deref().map(parse_retention).transpose()?;
-                let change = json!(ProjectChange { name, quota, history_days, if_version: None });
+                let change =
+                    json!(ProjectChange { name, quota, history_days, member_peers, if_version: None });
                 context.show_entry(
                     &server.request("PATCH", &server.project_api_path(&project)?, Some(change))?,
                     format_changed,
@@ -158,7 +167,8 @@ fn format_changed(project: Project) -> String {
     let until = project.history_purged_at.as_deref().map(to_local);
     let note =
         until.map(|until| format!("Older history is kept until {until}, in case you want to undo this\n"));
-    format!("{}{}", format_projects(&[project]), note.unwrap_or_default())
+    let peers = if project.member_peers { MEMBER_PEERS_NOTE } else { "" };
+    format!("{}{}{peers}", format_projects(&[project]), note.unwrap_or_default())
 }
 
 fn format_transferred(project: Project, user: &str) -> String {

@@ -6,7 +6,6 @@ use crate::connection::{ApiClient, ApiRequest};
 use http::StatusCode;
 use larder_core::{ChunkId, NodeId, Result, hex};
 use larder_device_proto::{Cancel, ChunkCallback, WirePeer, file_marker};
-use larder_http::client::TrustAnchor;
 use larder_policy::Retry;
 use larder_policy::peers::{BloomFilter, SourceId};
 use parking_lot::Mutex;
@@ -72,8 +71,7 @@ impl Peer {
         let hash: Option<[u8; 32]> = hex::decode(fingerprint).and_then(|bytes| bytes.try_into().ok());
         let addresses = info.listener.iter().flat_map(|listener| &listener.addresses);
         let clients = addresses.filter_map(|address| {
-            let trusted = TrustAnchor::Fingerprint(hash?);
-            Some((*address, server.for_peer(&format!("https://{address}"), trusted, &info.pass).ok()?))
+            Some((*address, server.for_peer(&format!("https://{address}"), hash?, &info.pass).ok()?))
         });
         let now = Instant::now();
         let retry = Retry::new(MAX_RETRY_DELAY);

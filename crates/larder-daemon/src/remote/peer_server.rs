@@ -3,6 +3,7 @@
 //!
 //! A request is only served if it carries the peer token of a device that the server has authorized. An
 //! unauthenticated client must not learn anything, and must not be able to take a peer's connection slot.
+//! A client that does not know the listener's secret name does not even get the certificate.
 
 use http::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri};
@@ -15,6 +16,7 @@ use larder_client::{Flow, HttpOrigin, RateLimiter};
 use larder_core::{ChunkId, Error, NodeId, Result, hex};
 use larder_device_proto::{
     ABSENT_CHUNK, CHUNK_ID_BYTES, MAX_FETCH_CHUNKS, SliceRequest, WireListener, is_local, is_same_network,
+    listener_name,
 };
 use larder_policy::peers::BloomFilter;
 use larder_server::system::accept::next_connection;
@@ -34,7 +36,7 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 
 /// Maximum number of connections. Authenticated and unauthenticated connections each have their own limit.
 const MAX_CONNECTIONS: usize = 96;
@@ -85,11 +87,12 @@ impl PeerServer {
         listener.set_nonblocking(true).map_err(io_error)?;
         let listener = TcpListener::from_std(listener).map_err(io_error)?;
         let port = listener.local_addr().map_err(io_error)?.port();
-        let tls = Tls::load(self_signed::load_or_generate(data, Vec::new())?)?;
+        let tls = Tls::load(self_signed::load_or_generate_for_peers(data)?)?;
         let fingerprint = tls.fingerprint().replace(FINGERPRINT_PREFIX, "");
+        let name = listener_name(&hex::decode(&fingerprint).expect("a fingerprint is hexadecimal"));
         let deps = Arc::new(deps);
         let announcing = tokio::spawn(deps.clone().announce(port, fingerprint));
-        Ok(Self([announcing, tokio::spawn(deps.accept(listener, tls))]))
+        Ok(Self([announcing, tokio::spawn(deps.accept(listener, tls, name))]))
     }
 
     /// Closes the socket and all connections.
@@ -184,7 +187,7 @@ impl PeerServerDeps {
         }
     }
 
-    async fn accept(self: Arc<Self>, listener: TcpListener, tls: Tls) {
+    async fn accept(self: Arc<Self>, listener: TcpListener, tls: Tls, name: String) {
         let mut connections = Vec::new();
         loop {
             let (socket, peer_ip) = next_connection(|| listener.accept()).await;
@@ -194,7 +197,9 @@ impl PeerServerDeps {
             {
                 make_room(&mut connections);
                 let is_authenticated = Arc::<AtomicBool>::default();
-                let task = tokio::spawn(self.clone().serve(socket, tls.acceptor(), is_authenticated.clone()));
+                let serve =
+                    self.clone().serve(socket, tls.acceptor(), name.clone(), is_authenticated.clone());
+                let task = tokio::spawn(serve);
                 connections.push(OpenConnection { peer_ip, is_authenticated, task });
             }
         }
@@ -205,14 +210,20 @@ impl PeerServerDeps {
         self: Arc<Self>,
         socket: TcpStream,
         acceptor: TlsAcceptor,
+        name: String,
         is_authenticated: Arc<AtomicBool>,
     ) {
         // Best effort: without these options the connection is slower, and a stalled peer keeps its slot.
         let _ = socket.set_nodelay(true);
         let _ = set_tcp_user_timeout(&socket, STALL_TIMEOUT_MS);
-        let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket)).await else {
-            return;
+        let handshake = async {
+            let start = LazyConfigAcceptor::new(Default::default(), socket).await.ok()?;
+            if start.client_hello().server_name() != Some(&name) {
+                return None;
+            }
+            start.into_stream(acceptor.config().clone()).await.ok()
         };
+        let Ok(Some(stream)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await else { return };
         let service = service_fn(move |request: Request<Incoming>| {
             let response = self.clone().handle_request(request, is_authenticated.clone());
             async move { Ok::<_, Infallible>(response.await) }

@@ -50,6 +50,8 @@ impl Connection for Box<dyn Stream> {
 pub(super) struct Connector {
     tcp: HttpConnector,
     tls: TlsConnector,
+    /// The name to request in TLS handshakes, if it is not the host of the URL.
+    pub(super) server_name: Option<String>,
     handshake_timeout: Duration,
     quick_ack: bool,
     confinement: Option<Confinement>,
@@ -67,13 +69,16 @@ impl Connector {
         tcp.set_tcp_user_timeout(Some(WRITE_TIMEOUT));
         tcp.enforce_http(false);
         let tls = TlsConnector::from(Arc::new(tls::config_with(verifier)?));
-        Ok(Self { tcp, tls, handshake_timeout: HANDSHAKE_TIMEOUT, quick_ack, confinement })
+        Ok(Self { tcp, tls, server_name: None, handshake_timeout: HANDSHAKE_TIMEOUT, quick_ack, confinement })
     }
 
     pub(super) async fn connect(mut self, server: Uri) -> Result<Box<dyn Stream>, TransportError> {
         let tls_name = match (server.scheme_str(), server.authority()) {
             (Some("http"), Some(_)) => None,
-            (Some("https"), Some(authority)) => Some(ServerName::try_from(bare_host(authority).to_owned())?),
+            (Some("https"), Some(authority)) => {
+                let name = self.server_name.as_deref().unwrap_or(bare_host(authority));
+                Some(ServerName::try_from(name.to_owned())?)
+            }
             _ => return Err("the URL does not start with http:// or https://".into()),
         };
         let socket = QuickAck::new(self.connect_tcp(server).await?, self.quick_ack);

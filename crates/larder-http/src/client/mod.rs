@@ -91,6 +91,12 @@ impl HttpClient {
         Ok(Self::with_connector(connector, options))
     }
 
+    /// Makes TLS handshakes request `name` instead of the host of the URL.
+    pub fn with_server_name(mut self, name: String) -> Self {
+        self.connector.server_name = Some(name);
+        Self::with_connector(self.connector, self.options)
+    }
+
     fn with_connector(connector: Connector, options: ClientOptions) -> Self {
         Self { pool: Arc::new(RwLock::new(new_pool(&connector, options))), connector, options }
     }

@@ -96,6 +96,7 @@ fn base_project(project: larder_services::ProjectRecord, name: String, role: Opt
         used: 0,
         history_days,
         history_purged_at: project.former_history.map(|former| time::rfc3339(former.applies_until)),
+        member_peers: project.member_peers,
         members: project.members,
         purged_at: project.purge_at.map(time::rfc3339),
         version: None,

@@ -77,7 +77,7 @@ impl FileRequest<'_> {
         let is_receiver = caller.token().is_some_and(|token| transfer.device.as_ref() == Some(&token.id));
         let is_direct = match source {
             Some(TransferSource::Device(sender)) if is_receiver && *is_delta => {
-                services.hosts().caches().is_reachable(handle.number, sender, caller.address())
+                services.hosts().caches().is_reachable(handle.number, sender, caller)
             }
             _ => false,
         };

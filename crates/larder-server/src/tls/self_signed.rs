@@ -21,13 +21,27 @@ pub const EXTERNAL_ADDRESSES: [IpAddr; 2] =
 /// Returns the certificate files in the data directory, generating them if they do not exist. The certificate
 /// covers the host names and addresses in `extra_names`, the loopback names and this machine's own addresses.
 pub fn load_or_generate(data_dir: &Path, extra_names: Vec<String>) -> Result<TlsFiles> {
-    let [cert, key] = [CERT_FILE, KEY_FILE].map(|name| data_dir.join(name));
+    load_or_store(data_dir, [CERT_FILE, KEY_FILE], || generate(extra_names))
+}
+
+/// Like [`load_or_generate`], for a device's peer listener. Peers pin the certificate, so it has no names,
+/// which would reveal the addresses of the network where it was generated.
+pub fn load_or_generate_for_peers(data_dir: &Path) -> Result<TlsFiles> {
+    load_or_store(data_dir, ["peer-cert.pem", "peer-key.pem"], || sign(Vec::new()).map_err(signing_error))
+}
+
+fn load_or_store(
+    data_dir: &Path,
+    [cert_file, key_file]: [&str; 2],
+    generate: impl FnOnce() -> Result<NewCertificate>,
+) -> Result<TlsFiles> {
+    let [cert, key] = [cert_file, key_file].map(|name| data_dir.join(name));
     if !cert.exists() {
-        let generated = generate(extra_names)?;
+        let generated = generate()?;
         let folder = Disk::new(data_dir.to_owned(), None);
-        folder.replace(KEY_FILE, generated.key.as_bytes())?;
+        folder.replace(key_file, generated.key.as_bytes())?;
         // Write the certificate last, so that a crash cannot leave it without its key.
-        folder.replace(CERT_FILE, generated.cert.as_bytes())?;
+        folder.replace(cert_file, generated.cert.as_bytes())?;
     }
     let origin = || "--tls-self-signed".to_owned();
     Ok(TlsFiles { cert, key, cert_setting: origin(), key_setting: origin() })
@@ -45,15 +59,19 @@ pub(crate) struct NewCertificate {
 /// # Errors
 /// `Internal` if certificate generation fails.
 pub(crate) fn generate(extra_names: Vec<String>) -> Result<NewCertificate> {
-    sign(extra_names).map_err(|e| Error::internal("cannot generate a certificate").with_source(e))
-}
-
-fn sign(extra_names: Vec<String>) -> std::result::Result<NewCertificate, rcgen::Error> {
     let loopback = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let mut names = [extra_names, loopback.to_vec(), source_addresses()].concat();
     names.retain(|name| !name.is_empty() && name.is_ascii());
     names.sort();
     names.dedup();
+    sign(names).map_err(signing_error)
+}
+
+fn signing_error(error: rcgen::Error) -> Error {
+    Error::internal("cannot generate a certificate").with_source(error)
+}
+
+fn sign(names: Vec<String>) -> std::result::Result<NewCertificate, rcgen::Error> {
     let key = KeyPair::generate()?;
     let mut params = CertificateParams::new(names)?;
     params.distinguished_name = DistinguishedName::new();

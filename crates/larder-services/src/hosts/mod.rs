@@ -156,7 +156,7 @@ impl HostDevices {
             links: Mutex::default(),
             disconnected_at: Mutex::default(),
             sources: SourceIndex::default(),
-            caches: Caches::default(),
+            caches: Caches::new(records.clone()),
         })
     }
 
@@ -193,7 +193,7 @@ impl HostDevices {
     ) -> Result<(HostConnection, UnboundedReceiver<ChunkCall>)> {
         let device = require_device_id(caller)?.to_owned();
         let (link, calls) = new_link(caller);
-        let cache = Arc::new(CacheLink::new(project, &device, link.clone()));
+        let cache = Arc::new(CacheLink::new(project, &device, &caller.user, link.clone()));
         if !self.caches.try_add(&cache, MAX_LINKS_PER_DEVICE) {
             return Err(too_many_links());
         }

@@ -3,12 +3,14 @@
 //!
 //! The server persists nothing about peers. A device reports the peers it knows, and receives a list of those
 //! that still have access, plus the connected devices on its network. The list must never include a device
-//! without access.
+//! without access. A peer can find out which files a device has opened, so the list includes devices of other
+//! users only if the project allows that.
 //!
 //! See `docs/decisions/0324-server-introduces-peers.md`.
 
 use super::link::Link;
-use crate::records::Token;
+use crate::Caller;
+use crate::records::{Records, Token};
 use larder_core::{ChunkId, Error, ProjectNumber, Result};
 use larder_device_proto::{
     MAX_PEERS, WireHostState, WireListener, WirePeer, WirePeerAnnouncement, is_local, is_same_network,
@@ -35,6 +37,7 @@ type FindReader<'a> = &'a dyn Fn(&str) -> Result<Option<Token>>;
 pub struct CacheLink {
     pub(super) project: ProjectNumber,
     pub(super) device: String,
+    user: String,
     pub(super) link: Arc<Link>,
     /// The address of the device, as the server sees it.
     address: Option<IpAddr>,
@@ -46,10 +49,11 @@ pub struct CacheLink {
 }
 
 impl CacheLink {
-    pub(super) fn new(project: ProjectNumber, device: &str, link: Arc<Link>) -> Self {
+    pub(super) fn new(project: ProjectNumber, device: &str, user: &str, link: Arc<Link>) -> Self {
         Self {
             project,
             device: device.to_owned(),
+            user: user.to_owned(),
             address: link.address(),
             link,
             announcement: Mutex::default(),
@@ -90,19 +94,26 @@ impl CacheLink {
     }
 }
 
-/// The connected devices that share their caches, by project. Each list is ordered oldest first.
-#[derive(Default)]
-pub struct Caches(Mutex<HashMap<ProjectNumber, Vec<Arc<CacheLink>>>>);
+/// The connected devices that share their caches, by project.
+pub struct Caches {
+    records: Records,
+    /// Each list is ordered oldest first.
+    by_project: Mutex<HashMap<ProjectNumber, Vec<Arc<CacheLink>>>>,
+}
 
 impl Caches {
+    pub(super) fn new(records: Records) -> Self {
+        Self { records, by_project: Mutex::default() }
+    }
+
     /// Returns the connections of a project.
     pub fn links(&self, project: ProjectNumber) -> Vec<Arc<CacheLink>> {
-        self.0.lock().get(&project).cloned().unwrap_or_default()
+        self.by_project.lock().get(&project).cloned().unwrap_or_default()
     }
 
     /// Adds a connection. Returns false if its device has `max_links` of them already.
     pub(super) fn try_add(&self, new_link: &Arc<CacheLink>, max_links: usize) -> bool {
-        let mut projects = self.0.lock();
+        let mut projects = self.by_project.lock();
         let links = projects.entry(new_link.project).or_default();
         let has_room = links.iter().filter(|link| link.device == new_link.device).count() < max_links;
         links.extend(has_room.then(|| new_link.clone()));
@@ -110,7 +121,7 @@ impl Caches {
     }
 
     pub(super) fn remove(&self, removed: &Arc<CacheLink>) {
-        self.0.lock().retain(|project, links| {
+        self.by_project.lock().retain(|project, links| {
             if *project == removed.project {
                 links.retain(|link| !Arc::ptr_eq(link, removed));
             }
@@ -146,9 +157,17 @@ impl Caches {
         links
     }
 
-    /// Returns true if a client at `address` can fetch chunks directly from the device.
-    pub fn is_reachable(&self, project: ProjectNumber, device: &str, address: Option<IpAddr>) -> bool {
-        let nearby = self.nearby(project, address);
+    /// Returns true if devices of different members may be peers. An unreadable record counts as false.
+    fn allows_member_peers(&self, project: ProjectNumber) -> bool {
+        self.records.project(project).is_ok_and(|project| project.record.member_peers)
+    }
+
+    /// Returns true if the caller can fetch chunks directly from the device.
+    pub fn is_reachable(&self, project: ProjectNumber, device: &str, caller: &Caller) -> bool {
+        let mut nearby = self.nearby(project, caller.address());
+        if !self.allows_member_peers(project) {
+            nearby.retain(|link| link.user == caller.user);
+        }
         nearby.iter().any(|link| link.device == device && link.listener().is_some() && !link.link.is_paused())
     }
 
@@ -167,7 +186,10 @@ impl Caches {
         let Some(known) = own.announcement.lock().as_ref().map(|own| own.known.clone()) else {
             return Ok(None);
         };
-        let nearby = self.nearby(own.project, own.address);
+        let allows_members = self.allows_member_peers(own.project);
+        let may_be_peer = |user: &str| allows_members || user == own.user;
+        let mut nearby = self.nearby(own.project, own.address);
+        nearby.retain(|link| may_be_peer(&link.user));
         let group =
             nearby.chunks(MAX_GROUP_SIZE).find(|group| group.iter().any(|link| Arc::ptr_eq(link, own)));
         let others = group.into_iter().flatten().filter(|link| !Arc::ptr_eq(link, own));
@@ -184,7 +206,9 @@ impl Caches {
             if is_duplicate || is_own_entry || entries >= max_entries || peers.len() == MAX_PEERS {
                 continue;
             }
-            let Some(token) = find_reader(&peer.device)? else { continue };
+            let Some(token) = find_reader(&peer.device)?.filter(|token| may_be_peer(&token.user)) else {
+                continue;
+            };
             peers.retain(|other| !is_superseded_by(other, &peer));
             peers.push(WirePeer {
                 pass: peer_token(&own_token, &token),

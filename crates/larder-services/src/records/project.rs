@@ -29,6 +29,9 @@ pub struct ProjectRecord {
     /// The longer retention that still applies after `history_days` was lowered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_history: Option<FormerRetention>,
+    /// True if devices of different members may be peers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub member_peers: bool,
     /// The number of members who are owners.
     pub owners: u64,
     /// The number of members.
@@ -96,6 +99,7 @@ impl ProjectRecord {
             quota_bytes: None,
             history_days: None,
             former_history: None,
+            member_peers: false,
             owners: 0,
             members: 0,
             purge_at: None,

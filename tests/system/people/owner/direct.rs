@@ -23,6 +23,7 @@ const ATTEMPTS: usize = 4;
 fn members_on_the_same_network_read_directly_from_the_owner() {
     let home = TestEnv::new();
     let server = home.start();
+    home.run(&["project", "change", "home", "--member-peers", "true"], TIMEOUT_SECS).ok();
     let proxy = Proxy::start(server.address());
     let owner = TestEnv::new();
     owner.log_in(proxy.address());

@@ -6,7 +6,7 @@ use larder_core::{ChunkId, ProjectNumber};
 use larder_device_proto::{
     ChunkReply, MAX_PEERS, WireHostState, WireListener, WirePeer, WirePeerAnnouncement,
 };
-use larder_services::{Caller, HostConnection};
+use larder_services::{Caller, HostConnection, ProjectChange};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -60,6 +60,31 @@ fn only_devices_on_the_same_network_are_introduced() {
     let liar_peer = peers(&world, &one).remove(0);
     assert_eq!(liar_peer.listener, None, "it advertises an address on another network");
     assert_ne!(liar_peer.pass, ones_peer.pass, "it could reuse that peer token with the other peer");
+}
+
+#[test]
+fn other_members_are_peers_only_while_the_project_allows_it() {
+    let world = World::new();
+    let token = world.device("vic");
+    let viewer = world.services.callers().token_caller(token.trim_start_matches("Bearer "));
+    let viewer = with_address(&viewer.expect("it is readable").expect("the token is known"), "10.0.0.2");
+    let laptop = connect(&world, &super::register_device(&world).1, ["10.0.0.1", "10.0.0.1:1"], &[]);
+    let spy = connect(&world, &viewer, ["10.0.0.2", "10.0.0.2:1"], &[]);
+    let allow = |caller: &Caller, is_allowed| {
+        let home = world.services.projects().info(caller, "home").expect("the project exists").project;
+        let change = ProjectChange { member_peers: Some(is_allowed), ..ProjectChange::default() };
+        world.services.projects().change(caller, &home, change).is_ok()
+    };
+    let are_peers = || {
+        let is_reachable = world.services.hosts().caches().is_reachable(HOME, laptop.device(), &viewer);
+        [!peers(&world, &laptop).is_empty(), !peers(&world, &spy).is_empty(), is_reachable]
+    };
+    assert!(!allow(&viewer, true));
+    assert_eq!(are_peers(), [false; 3]);
+    for is_allowed in [true, false] {
+        assert!(allow(&Caller::operator("ann"), is_allowed));
+        assert_eq!(are_peers(), [is_allowed; 3]);
+    }
 }
 
 #[test]
