@@ -80,6 +80,7 @@ test("a password login requires a passkey, until an admin removes the lost one",
   await page.getByLabel("New password").fill((ben.password = "another long password"));
   await page.getByRole("dialog").getByRole("button", { name: "Change password" }).click();
   await page.getByText("Changed your password").waitFor();
+  await page.getByText(/^Passkey “.+”, added /).waitFor();
   assertNoFaults(page);
 
   const other = await browser.open(`${server.url}/settings`);

@@ -60,6 +60,9 @@ pub struct User {
     pub totp: bool,
     /// The number of passkeys.
     pub passkeys: usize,
+    /// The number of linked OpenID identities.
+    #[serde(default)]
+    pub identities: usize,
     /// The version to pass as `if_version`. Omitted from lists and from the response to a create request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
@@ -132,6 +135,42 @@ pub struct UserChange {
 pub struct ChangedPassword {
     /// The number of devices and app passwords that remain valid.
     pub devices: usize,
+    /// Everything that can still log in to the account without the new password.
+    #[serde(default)]
+    pub credentials: Vec<Credential>,
+    /// The number of share links that the user has created, which keep working.
+    #[serde(default)]
+    pub share_links: usize,
+}
+
+/// A way to log in to an account without its password.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct Credential {
+    #[serde(deserialize_with = "words::known")]
+    #[schema(schema_with = words::credential_kind)]
+    pub kind: CredentialKind,
+    /// The ID of the token, passkey or linked identity.
+    pub id: String,
+    /// The name that its creator chose.
+    pub name: String,
+    /// When it was added.
+    #[schema(format = DateTime)]
+    pub created_at: String,
+}
+
+/// The kind of a [`Credential`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum CredentialKind {
+    /// The token of a device.
+    Device,
+    /// An app password.
+    #[default]
+    App,
+    /// A passkey.
+    Passkey,
+    /// A linked identity at an OpenID provider.
+    Identity,
 }
 
 /// An audit log event.

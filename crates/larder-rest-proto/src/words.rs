@@ -71,6 +71,11 @@ pub fn kind() -> ObjectBuilder {
     one_of(&["device", "app"])
 }
 
+/// The schema of a credential kind.
+pub fn credential_kind() -> ObjectBuilder {
+    one_of(&["device", "app", "passkey", "identity"])
+}
+
 /// The schema of a share link kind: read, upload, or both.
 pub fn share_kind() -> ObjectBuilder {
     one_of(&["read", "upload", "both"])

@@ -213,6 +213,11 @@ impl Tokens {
         Ok(self.records.guard(&guard_name(user))?.record.count as usize)
     }
 
+    /// Returns all tokens of a user.
+    pub(crate) fn all(&self, user: &str) -> Result<Vec<Versioned<Token>>> {
+        self.records.all(Some(Token::BY_USER), &user_range(user))
+    }
+
     /// Returns a token by its ID.
     ///
     /// # Errors
@@ -355,7 +360,7 @@ impl Tokens {
             // concurrently created token causes a conflict. A user without tokens has no guard record, so the
             // caller's commit must also write the account to get that conflict.
             let guard = self.records.guard(&guard_name(user))?;
-            let tokens: Vec<Versioned<Token>> = self.records.all(Some(Token::BY_USER), &user_range(user))?;
+            let tokens = self.all(user)?;
             if tokens.len() <= TOKEN_BATCH_SIZE {
                 tokens.iter().for_each(|token| remove_token(changes, &token.record));
                 changes.set_count(&guard, 0);

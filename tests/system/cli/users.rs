@@ -99,7 +99,7 @@ fn users_can_change_their_own_passwords() {
     };
     assert_eq!(set(first, r#"{"password":"short"}"#).status, 400);
     let changed = set(first, r#"{"password":"my own password"}"#);
-    assert_eq!((changed.status, &changed.text()[..]), (200, r#"{"devices":1}"#));
+    assert_eq!((changed.status, &changed.json()["devices"]), (200, &1.into()));
     assert_eq!(set(first, r#"{"password":"another password"}"#).status, 401, "the old password still works");
     assert_eq!(status(&server, "vic", "my own password", "PUT"), 403, "a viewer can write");
     assert_eq!(device_status(), 200);
@@ -124,7 +124,7 @@ fn device_can_change_its_users_password() {
     assert!(rejected.code() == 1 && rejected.stderr.contains("rejected user admin"), "{rejected}");
     assert_eq!(change("one line\n").code(), 2);
     let changed = change(&format!("{PASSWORD}\nmy own password\n")).ok();
-    assert!(changed.stdout.contains("1 device or app password can still log in"), "{changed}");
+    assert!(changed.stdout.contains("can still log in") && changed.stdout.contains("\ndevice "), "{changed}");
     assert_eq!(status(&server, "admin", "my own password", "PUT"), 201);
     assert_eq!(status(&server, "admin", PASSWORD, "GET"), 401);
     assert!(server.stop().success());

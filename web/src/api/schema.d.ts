@@ -2697,6 +2697,18 @@ export interface components {
         ChangedPassword: {
             /** @description The number of devices and app passwords that remain valid. */
             devices: number;
+            /** @description Everything that can still log in to the account without the new password. */
+            credentials?: components["schemas"]["Credential"][];
+            /** @description The number of share links that the user has created, which keep working. */
+            share_links?: number;
+        };
+        /** @description A way to log in to an account without its password. */
+        Credential: {
+            created_at: string;
+            id: string;
+            /** @enum {string} */
+            kind: "device" | "app" | "passkey" | "identity";
+            name: string;
         };
         /** @description Selects the changes to take back. */
         ChangesToUndo: {

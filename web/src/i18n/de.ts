@@ -1042,8 +1042,11 @@ export const features: FeatureTexts = {
       devices: "Auch alle Geräte, App-Passwörter und Passkeys entfernen",
       save: "Passwort ändern",
       ended: "Hier bleibst du angemeldet, in allen anderen Browsern wirst du abgemeldet.",
-      changed: (devices) =>
-        "Passwort geändert" + (devices ? `. ${devices} Geräte und App-Passwörter gelten weiter.` : ""),
+      changed: "Passwort geändert",
+      remaining: "Diese Zugänge funktionieren weiter ohne dein Passwort. Entferne alle, die du nicht kennst.",
+      kinds: { device: "Gerät", app: "App-Passwort", passkey: "Passkey", identity: "Verknüpftes Konto" },
+      credential: (kind, name, date) => `${kind} „${name}“, hinzugefügt: ${date}`,
+      links: (n) => (n === 1 ? "1 geteilter Link" : `${formatNumber(n)} geteilte Links`),
     },
     secondFactor: {
       title: "Mit Code anmelden",

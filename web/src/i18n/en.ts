@@ -1043,8 +1043,11 @@ export const features = {
       devices: "Also remove all devices, app passwords and passkeys",
       save: "Change password",
       ended: "You’ll stay logged in here and be logged out of all other browsers.",
-      changed: (devices: number) =>
-        "Changed your password" + (devices ? `. ${devices} devices and app passwords still work.` : ""),
+      changed: "Changed your password",
+      remaining: "These still work without your password. Remove any that you don’t recognize.",
+      kinds: { device: "Device", app: "App password", passkey: "Passkey", identity: "Linked account" },
+      credential: (kind: string, name: string, date: string) => `${kind} “${name}”, added ${date}`,
+      links: (n: number) => (n === 1 ? "1 share link" : `${formatNumber(n)} share links`),
     },
     secondFactor: {
       title: "Log in with a code",

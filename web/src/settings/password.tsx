@@ -1,9 +1,12 @@
-import { createSignal } from "solid-js";
+import { For, Show, createSignal } from "solid-js";
 import { api } from "../api/client";
+import type { Schemas } from "../api/types";
 import { Dialog, openDialog } from "../components/dialog";
 import { PasswordField } from "../components/field";
 import { Form } from "../components/form";
 import { showToast } from "../components/toasts";
+import { displayName } from "../files/paths";
+import { formatDate } from "../format";
 import { CredentialFields, withCredentials } from "../session/reauthentication";
 import { loadMe } from "../session/session";
 import { featureTexts } from "../i18n";
@@ -12,22 +15,55 @@ const MIN_PASSWORD_LENGTH = 8;
 
 const texts = () => featureTexts().settings.password;
 
+type Changed = Schemas["ChangedPassword"];
+
 export function PasswordRow(props: { onChanged: () => void }) {
+  const [changed, setChanged] = createSignal<Changed>();
+
+  function onChanged(result: Changed) {
+    setChanged(result);
+    props.onChanged();
+  }
+
   return (
-    <li>
-      <span class="grow">{texts().title}</span>
-      <button
-        class="btn"
-        aria-label={texts().save}
-        onClick={() => openDialog((close) => <ChangePassword onClose={close} onChanged={props.onChanged} />)}
-      >
-        {texts().change}
-      </button>
-    </li>
+    <>
+      <li>
+        <span class="grow">{texts().title}</span>
+        <button
+          class="btn"
+          aria-label={texts().save}
+          onClick={() => openDialog((close) => <ChangePassword onClose={close} onChanged={onChanged} />)}
+        >
+          {texts().change}
+        </button>
+      </li>
+      <Show when={changed()}>{(result) => <RemainingAccess changed={result()} />}</Show>
+    </>
   );
 }
 
-function ChangePassword(props: { onClose: () => void; onChanged: () => void }) {
+/** Lists what still gives access, because anyone who knew the old password could have added it. */
+function RemainingAccess(props: { changed: Changed }) {
+  return (
+    <Show when={props.changed.credentials?.length || props.changed.share_links}>
+      <li>
+        <div class="stack" role="status">
+          <strong>{texts().remaining}</strong>
+          <For each={props.changed.credentials}>
+            {({ kind, name, created_at }) => (
+              <span>
+                {texts().credential(texts().kinds[kind], displayName(name), formatDate(created_at))}
+              </span>
+            )}
+          </For>
+          <Show when={props.changed.share_links}>{(count) => <span>{texts().links(count())}</span>}</Show>
+        </div>
+      </li>
+    </Show>
+  );
+}
+
+function ChangePassword(props: { onClose: () => void; onChanged: (result: Changed) => void }) {
   const [newPassword, setNewPassword] = createSignal("");
   const isLongEnough = () => new TextEncoder().encode(newPassword()).length >= MIN_PASSWORD_LENGTH;
 
@@ -36,8 +72,8 @@ function ChangePassword(props: { onClose: () => void; onChanged: () => void }) {
     const changed = await api.put("/api/me/password", await withCredentials(field, body));
     await loadMe();
     props.onClose();
-    props.onChanged();
-    showToast(texts().changed(changed.devices));
+    props.onChanged(changed);
+    showToast(texts().changed);
   }
 
   return (

@@ -1,10 +1,12 @@
 //! `larder password`: changes the logged-in user's password on a server.
 
-use super::format_token_count;
 use crate::context::CliContext;
+use crate::output::{Table, count};
 use crate::{prompt, target};
 use clap::Args;
 use larder_core::Result;
+use larder_daemon::time::to_local;
+use larder_rest_proto::{ChangedPassword, CredentialKind};
 use larder_services::NewPassword;
 use serde_json::json;
 use std::process::ExitCode;
@@ -17,7 +19,7 @@ pub struct PasswordArgs {
     /// Authenticator or recovery code, if your account uses two-factor authentication
     #[arg(long)]
     code: Option<String>,
-    /// Also revoke all your devices and app passwords, including this device
+    /// Also revoke all your devices (including this one), app passwords, passkeys and linked identities
     #[arg(long)]
     revoke_devices: bool,
 }
@@ -33,15 +35,42 @@ impl PasswordArgs {
         let server = target::server(self.url.as_deref())?;
         let (current, password) = prompt::password_change()?;
         let new_password = NewPassword { password, revoke_devices: self.revoke_devices };
-        let devices = server.change_password(&current, self.code.as_deref(), &new_password)?;
-        let mut line = format!("Changed the password for {} on {}", server.user, server.url);
-        if devices > 0 {
-            let tokens = format_token_count(devices);
-            line += &format!(
-                "\n{tokens} can still log in without this password; use --revoke-devices to revoke them"
-            );
-        }
-        context.print(&line, &json!({ "name": server.user, "devices": devices }));
+        let changed = server.change_password(&current, self.code.as_deref(), &new_password)?;
+        let text = format!(
+            "Changed the password for {} on {}\n{}",
+            server.user,
+            server.url,
+            format_access(&changed)
+        );
+        let mut value = json!(changed);
+        value["name"] = json!(server.user);
+        context.print(text.trim_end(), &value);
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// Lists what still gives access to the account, because anyone who knew the old password could have added
+/// it.
+fn format_access(changed: &ChangedPassword) -> String {
+    let mut text = String::new();
+    if !changed.credentials.is_empty() {
+        let mut table = Table::new(["Kind", "Name", "Added"]);
+        for credential in &changed.credentials {
+            let kind = match credential.kind {
+                CredentialKind::Device => "device",
+                CredentialKind::App => "app password",
+                CredentialKind::Passkey => "passkey",
+                CredentialKind::Identity => "linked identity",
+            };
+            table.add([kind.to_owned(), credential.name.clone(), to_local(&credential.created_at)]);
+        }
+        text += &format!(
+            "These can still log in without the password; use --revoke-devices to revoke them:\n{table}"
+        );
+    }
+    if changed.share_links > 0 {
+        let links = count(changed.share_links as u64, "share link");
+        text += &format!("You still have {links}; check with `larder share list`\n");
+    }
+    text
 }

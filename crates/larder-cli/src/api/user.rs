@@ -156,8 +156,14 @@ impl UserArgs {
                     ..UserChange::default()
                 });
                 let changed = server.request("PATCH", &user_path(&name), Some(change))?;
-                let token_count = decode::<ApiObject<User>>(&changed)?.entry.tokens;
-                let mut response = json!({ "name": name, "devices": token_count });
+                let User { tokens: token_count, passkeys, identities, .. } =
+                    decode::<ApiObject<User>>(&changed)?.entry;
+                let mut response = json!({
+                    "name": name,
+                    "devices": token_count,
+                    "passkeys": passkeys,
+                    "identities": identities,
+                });
                 if let Some(password) = &generated {
                     response["password"] = json!(password);
                 }
@@ -165,6 +171,13 @@ impl UserArgs {
                 context.show(&response, |_: Value| append_password(confirmation, generated))?;
                 if !is_quiet && token_count > 0 {
                     output::print(&remaining_tokens_note(&name, token_count));
+                }
+                if !is_quiet && passkeys + identities > 0 {
+                    let passkeys = output::count(passkeys as u64, "passkey");
+                    let identities = output::count(identities as u64, "linked provider account");
+                    output::print(&format!(
+                        "{passkeys} and {identities} can still log in; use --revoke-devices to revoke them.\n"
+                    ));
                 }
             }
             UserCommand::Remove { name } => {

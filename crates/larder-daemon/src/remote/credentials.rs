@@ -92,7 +92,7 @@ impl RegisteredServer {
     }
 
     /// Changes the password of this device's user from `current` to `new_password`. `code` is a two-factor
-    /// code. Returns the number of the user's devices that can still log in.
+    /// code. Returns what still gives access to the account.
     ///
     /// # Errors
     /// `Denied` if `current` is wrong or a required code is missing, `Invalid` if the new password is
@@ -102,12 +102,10 @@ impl RegisteredServer {
         current: &str,
         code: Option<&str>,
         new_password: &NewPassword,
-    ) -> Result<u64> {
+    ) -> Result<ChangedPassword> {
         let connection = self.connection_with(&Credentials::Password(&self.user, current))?;
         let connection = with_code(connection, code);
-        let changed: ChangedPassword =
-            connection.call(http::Method::PUT, "/api/me/password", new_password)?;
-        Ok(changed.devices as u64)
+        connection.call(http::Method::PUT, "/api/me/password", new_password)
     }
 
     /// Checks that the server is reachable and accepts this device's token.

@@ -119,12 +119,12 @@ pub(crate) fn me(call: &ApiCall) -> HandlerResult {
 pub(crate) fn set_password(call: &ApiCall) -> HandlerResult {
     let OwnPassword { password, revoke_devices, .. } = call.json()?;
     let request = NewPassword { password, revoke_devices };
-    let devices = call.services.accounts().change_password(
-        call.require_caller()?,
-        &request,
-        call.earlier_secrets.session.as_deref(),
-    )?;
-    Ok(Reply::ok(&ChangedPassword { devices }))
+    let caller = call.require_caller()?;
+    let accounts = call.services.accounts();
+    let devices = accounts.change_password(caller, &request, call.earlier_secrets.session.as_deref())?;
+    let credentials = accounts.credentials(&caller.user)?;
+    let share_links = call.services.shares().count_created_by(&caller.user)?;
+    Ok(Reply::ok(&ChangedPassword { devices, credentials, share_links }))
 }
 
 /// Lists the users, sorted by name.
@@ -205,6 +205,20 @@ fn describe(services: &Services, account: Account) -> Result<User> {
 fn base_user(account: Account, role: Option<Role>) -> User {
     let totp = account.has_totp();
     let passkeys = account.passkeys.len();
+    let identities = account.identities.len();
     let Account { name, server_role, email, quota_bytes: quota, state, .. } = account;
-    User { name, server_role, role, email, quota, used: 0, state, tokens: 0, totp, passkeys, version: None }
+    User {
+        name,
+        server_role,
+        role,
+        email,
+        quota,
+        used: 0,
+        state,
+        tokens: 0,
+        totp,
+        passkeys,
+        identities,
+        version: None,
+    }
 }

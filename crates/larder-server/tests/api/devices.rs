@@ -228,10 +228,11 @@ fn a_password_change_reports_the_devices_that_remain() {
         world.send("PUT", "/api/me/password", &headers, body.as_bytes())
     };
     world.device("vic");
-    assert_eq!(set("secret", r#"{"password":"long enough"}"#).json(), json!({ "devices": 1 }));
+    let changed = set("secret", r#"{"password":"long enough"}"#).json();
+    assert_eq!((&changed["devices"], &changed["credentials"][0]["name"]), (&json!(1), &json!("test")));
     set("secret", r#"{"password":"long enough"}"#).assert_problem(401, "denied");
     let response = set("long enough", r#"{"password":"another one","revoke_devices":true}"#);
-    assert_eq!(response.json(), json!({ "devices": 0 }));
+    assert_eq!(response.json(), json!({ "devices": 0, "credentials": [], "share_links": 0 }));
     for bad in ["", "{}", r#"{"password":""}"#, r#"{"password":1}"#, r#"{"password":"x","user":"ann"}"#] {
         set("another one", bad).assert_problem(400, "invalid");
     }

@@ -4,11 +4,12 @@ use super::Accounts;
 use crate::callers::{ANONYMOUS, Caller};
 use crate::passwords::{generate_password, hash, verify_password};
 use crate::records::{
-    Account, AccountState, AuditEvent, BrowserSession, Precondition, RecordChanges, RequestClient, ShareLink,
-    Token, Versioned,
+    Account, AccountState, AuditEvent, BrowserSession, Passkey, Precondition, RecordChanges, RequestClient,
+    ShareLink, Token, Versioned,
 };
 use crate::retry;
 use larder_core::Result;
+use larder_rest_proto::{Credential, CredentialKind, TokenKind, time};
 use larder_store::Durability;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -139,6 +140,35 @@ impl Accounts {
             self.records.commit(changes)
         })?;
         self.tokens.count(name)
+    }
+
+    /// Returns everything that can log in as `user` without the password. These are exactly the things that
+    /// [`NewPassword::revoke_devices`] removes.
+    ///
+    /// # Errors
+    /// `NotFound` if the user does not exist; catalog errors.
+    pub fn credentials(&self, user: &str) -> Result<Vec<Credential>> {
+        let account = self.records.user(user)?.record;
+        let mut credentials = Vec::new();
+        let mut add = |kind, id, name, created_at| {
+            credentials.push(Credential { kind, id, name, created_at: time::rfc3339(created_at) });
+        };
+        for Versioned { record: token, .. } in self.tokens.all(user)? {
+            let kind = match token.kind {
+                TokenKind::Device => CredentialKind::Device,
+                TokenKind::App => CredentialKind::App,
+            };
+            add(kind, token.id, token.name, token.created_at);
+        }
+        for id in account.passkeys {
+            if let Some(Versioned { record: passkey, .. }) = self.records.find::<Passkey>(id.as_bytes())? {
+                add(CredentialKind::Passkey, id, passkey.name, passkey.created_at);
+            }
+        }
+        for identity in account.identities {
+            add(CredentialKind::Identity, identity.id, identity.label, identity.linked_at);
+        }
+        Ok(credentials)
     }
 
     /// Returns the session with this cookie, if it belongs to `account`.

@@ -52,6 +52,21 @@ impl ShareLinks {
         Ok(RecordPage { items: page.items.into_iter().map(|(_, share)| share).collect(), next: page.next })
     }
 
+    /// Returns the number of unexpired links that a user has created, across all projects.
+    ///
+    /// # Errors
+    /// Catalog errors.
+    pub fn count_created_by(&self, user: &str) -> Result<usize> {
+        let now = self.records.latest_now();
+        let mut count = 0;
+        for project in self.access.own_projects(user)?.active.iter() {
+            let own = RecordRange::Exact(MemberRecord::key_for(project.number, user));
+            let links: Vec<Versioned<ShareLink>> = self.records.all(Some(ShareLink::BY_CREATOR), &own)?;
+            count += links.iter().filter(|link| link.record.expires.is_none_or(|at| at > now)).count();
+        }
+        Ok(count)
+    }
+
     /// Returns a single link, in the same form as in listings.
     ///
     /// # Errors

@@ -167,6 +167,8 @@ fn password_change_can_unlink_all_identities() {
             "the session that changed the password stays valid"
         );
         assert_eq!(log_in_with(&services, &own_identity, false).is_none(), revoke_devices);
+        let remaining = services.accounts().credentials("ann").expect("the records are readable");
+        assert_eq!(remaining.len(), usize::from(!revoke_devices));
     }
 }
 

@@ -380,6 +380,7 @@ fn creator_can_update_a_link_and_read_its_secret() {
     assert_eq!((secret_for(&ben), secret_for(&ann)), (Some(format!("/s/{secret}")), None));
     let own = services.shares().list_own(&ben, None, 10).expect("the links are readable").items;
     assert_eq!((own.len(), own[0].project.as_str(), own[0].is_folder), (1, project.as_str(), true));
+    assert_eq!(["ben", "ann"].map(|user| services.shares().count_created_by(user).ok()), [Some(1), Some(0)]);
     assert!(services.shares().list_own(&ann, None, 10).expect("the links are readable").items.is_empty());
 
     let minute = Timestamp(store.clock.now().0 + 60 * SECOND);

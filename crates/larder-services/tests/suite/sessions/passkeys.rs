@@ -191,6 +191,16 @@ fn passkey_has_one_user_and_removal_revokes_its_sessions() {
 }
 
 #[test]
+fn a_passkey_is_listed_among_the_credentials_of_its_user() {
+    let (services, _) = services();
+    let [ann, _] = users(&services, ["ann", "ben"]);
+    let passkey = OWN.add(&services, &ann).expect("the passkey is added");
+    let listed = |user| services.accounts().credentials(user).expect("the records are readable");
+    assert_eq!(Vec::from_iter(listed("ann").into_iter().map(|credential| credential.id)), [passkey.id]);
+    assert!(listed("ben").is_empty());
+}
+
+#[test]
 fn password_login_can_require_a_passkey_until_an_admin_resets_it() {
     let (services, store) = services();
     let [ann, ben] = users(&services, ["ann", "ben"]);
