@@ -5,7 +5,7 @@ use crate::participant::require_accepted;
 use crate::relay::{Checksums, Slot};
 use crate::room::Room;
 use crate::transfer::{SENDER_LEFT, Transfer};
-use crate::{MediaTypes, Participant};
+use crate::{MediaTypes, Participant, rate_limited};
 use bytes::Bytes;
 use larder_core::{Error, ErrorCode, Result};
 use larder_rest_proto::RoomStatus;
@@ -54,14 +54,25 @@ impl Participant {
     /// Starts reading a range of the content as the receiver. The range is clamped to the end of the content.
     ///
     /// # Errors
-    /// `RateLimited` if the transfer was not running and too many others are.
+    /// `RateLimited` if the transfer was not running and too many others are, or if there is no memory for
+    /// it.
     pub fn read(&self, transfer_id: &str, range: Range<u64>) -> Result<ContentReader> {
         let mut room = self.room.lock();
         let index = self.readable_index(&room, transfer_id)?;
         room.admit_existing(index)?;
         let now = room.now();
+        let Transfer { entry, relay, .. } = &room.transfers[index];
+        let range = range.start..range.end.min(entry.part_layout().content_bytes());
+        if !range.is_empty() {
+            let readers = relay.reader_count() + 1;
+            let window =
+                room.shared.buffers.lock().reserve(&room.creator.name, relay.window.as_ref(), readers);
+            room.transfers[index].relay.window = Some(window.ok_or_else(|| {
+                rate_limited("too many downloads are running".to_owned())
+                    .with_hint("try again when one has finished")
+            })?);
+        }
         let transfer = &mut room.transfers[index];
-        let range = range.start..range.end.min(transfer.entry.part_layout().content_bytes());
         let wake = Arc::<Notify>::default();
         transfer.on_read_started(now.tick);
         if !range.is_empty() {

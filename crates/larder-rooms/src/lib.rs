@@ -39,6 +39,7 @@
 
 #![warn(unreachable_pub)]
 
+mod buffers;
 mod content;
 mod lists;
 mod media;
@@ -56,6 +57,7 @@ pub use participant::{Connection, Participant};
 pub use relay::Checksums;
 pub use timeouts::RoomTimeouts;
 
+use buffers::BufferMemory;
 use larder_core::{AccountCheck, Error, ErrorCode, ErrorKind, Result, Timestamp, hex};
 use larder_policy::{Rate, Tick};
 use larder_rest_proto::{JoinedRoom, NewRoom, OpenedRoom, RoomJoin};
@@ -173,6 +175,8 @@ struct SharedState {
     senders: Mutex<HashMap<String, Vec<String>>>,
     /// The memory used by file lists. No other lock is taken while this one is held.
     lists: Mutex<ListMemory>,
+    /// The memory used by parts in flight. No other lock is taken while this one is held.
+    buffers: Mutex<BufferMemory>,
     relayed_bytes: AtomicU64,
 }
 
@@ -187,8 +191,13 @@ impl SharedState {
 impl Rooms {
     /// Creates an empty set of rooms.
     pub fn new(deps: RoomDeps) -> Self {
-        let shared =
-            SharedState { deps, senders: Mutex::default(), lists: Mutex::default(), relayed_bytes: 0.into() };
+        let shared = SharedState {
+            deps,
+            senders: Mutex::default(),
+            lists: Mutex::default(),
+            buffers: Mutex::default(),
+            relayed_bytes: 0.into(),
+        };
         Self { shared: Arc::new(shared), rooms: Mutex::default() }
     }
 

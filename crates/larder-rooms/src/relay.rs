@@ -1,6 +1,7 @@
 //! Buffers the parts of one transfer between sender and receiver. Only the parts that a reader needs next are
 //! held, so a slow receiver neither fills memory nor stalls the sender's requests.
 
+use crate::buffers::Window;
 use bytes::Bytes;
 use larder_rest_proto::RoomPieces;
 use parking_lot::Mutex;
@@ -9,9 +10,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// The maximum number of parts in memory per transfer, including the part that each reader's connection is
-/// still sending. Seven parts in flight sustain 350 MB/s at a round-trip time of 20 ms.
-const MAX_BUFFERED_PARTS: u64 = 8;
 /// The maximum number of readers per transfer, beyond which the oldest is evicted. Chromium on Android reads
 /// three ranges at a time, and a broken connection lingers for a while.
 const MAX_READERS: usize = 4;
@@ -33,6 +31,8 @@ pub struct Checksums {
 #[derive(Default)]
 pub(crate) struct Relay {
     readers: Vec<Reader>,
+    /// Set while there are readers.
+    pub(crate) window: Option<Window>,
     pub(crate) slots: BTreeMap<u64, Slot>,
     /// The ranges delivered to the receiver, sorted.
     delivered: Vec<Range<u64>>,
@@ -90,6 +90,10 @@ impl Relay {
         !self.readers.is_empty()
     }
 
+    pub(crate) fn reader_count(&self) -> u64 {
+        self.readers.len() as u64
+    }
+
     /// Returns the position of a reader, or `None` if it was removed.
     pub(crate) fn position(&self, wake: &Arc<Notify>) -> Option<u64> {
         self.readers.iter().find(|reader| Arc::ptr_eq(&reader.wake, wake)).map(|reader| reader.range.start)
@@ -135,7 +139,10 @@ impl Relay {
 
     /// Creates a slot for each part that a reader needs next, drops all other slots, and wakes the readers.
     pub(crate) fn update_slots(&mut self, layout: RoomPieces) {
-        let parts_per_reader = MAX_BUFFERED_PARTS / self.readers.len().max(1) as u64 - 1;
+        if self.readers.is_empty() {
+            self.window = None;
+        }
+        let parts_per_reader = self.window.as_ref().map_or(0, |parts| **parts / self.reader_count() - 1);
         let needed = |reader: &Reader| {
             let first = reader.range.start / layout.wire_bytes();
             first..reader.range.end.div_ceil(layout.wire_bytes()).min(first + parts_per_reader)
@@ -169,5 +176,6 @@ impl Relay {
     pub(crate) fn clear(&mut self) {
         self.readers.clear();
         self.slots.clear();
+        self.window = None;
     }
 }

@@ -274,7 +274,7 @@ impl HttpService {
         self.call_api(request, caller, client, connection).await
     }
 
-    /// Handles a request for a room. A wrong code is rate limited like a wrong password.
+    /// Handles a request for a room. Wrong codes are rate limited by address.
     async fn room(
         &self,
         mut request: Request<RequestBody>,
@@ -283,7 +283,7 @@ impl HttpService {
         connection: &ConnectionAccount,
     ) -> Response {
         if room.contains('%') {
-            // Otherwise each alternative encoding of the ID would get its own allowance of attempts.
+            // The ID is used here without decoding, so it must have only one spelling.
             return Failure::invalid("room_id", "must not be percent-encoded").into_response().map(Body::new);
         }
         let is_secure = self.guard.is_secure(client, request.headers());
@@ -293,11 +293,7 @@ impl HttpService {
         if let Some(token) = token {
             request.extensions_mut().insert(token);
         }
-        // Count attempts only for open rooms. After a server restart, receivers keep retrying the correct
-        // code until the room is reopened.
-        let is_guess = rooms::is_join(&request) && self.rest.rooms().creator(room).is_some();
-        let attempt = match is_guess.then(|| self.auth.begin_attempt(&format!("room {room}"), client.address))
-        {
+        let attempt = match rooms::is_join(&request).then(|| self.auth.begin_room_attempt(client.address)) {
             Some(Err(rejection)) => return self.reject_call(&rejection, client.address),
             attempt => attempt.and_then(Result::ok),
         };

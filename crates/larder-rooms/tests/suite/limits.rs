@@ -354,3 +354,27 @@ fn losing_access_removes_the_user_and_closes_their_rooms() {
     assert!(anna.messages().iter().any(|message| json!(message)["transfer"]["status"] == json!(Cancelled)));
     assert_eq!(server.rooms.creator("hers"), None);
 }
+
+#[test]
+fn stalled_downloads_get_smaller_windows_and_are_then_rejected() {
+    let limits = RoomLimits { user_transfers: 50, room_transfers: 50, ..RoomLimits::default() };
+    let (server, mut anna, ben) = Server::with_two_participants(limits);
+    let mut readers = Vec::new();
+    let mut windows = Vec::new();
+    for _ in 0..26 {
+        readers.push(ben.read_from(&ben.accept(&anna.offer(file_offer(100 * PART_BYTES))), 0));
+        windows.push(anna.requests().len());
+    }
+    assert_eq!(windows, [[7].repeat(10), [1].repeat(16)].concat());
+    let file = test_bytes(3 * PART_BYTES);
+    let id = ben.accept(&anna.offer(file_offer(file.len())));
+    assert_eq!(error_kind(ben.participant.read(&id, 0..u64::MAX)), RateLimited);
+
+    server.open("other", user("dora")).expect("the room opens");
+    let [mut dora, guest] = [Some(user("dora")), None].map(|user| server.join("other", user, None));
+    let _reader = guest.read_from(&guest.accept(&dora.offer(file_offer(100 * PART_BYTES))), 0);
+    assert_eq!(dora.requests().len(), 7, "other users are not affected");
+
+    readers.pop();
+    assert!(anna.serve(&id, &file, &mut ben.read_from(&id, 0)) == file, "the smallest window is enough");
+}

@@ -275,6 +275,11 @@ impl Auth {
         attempt.map_err(too_many_attempts)
     }
 
+    /// Counts an attempt to join a room.
+    pub(crate) fn begin_room_attempt(&self, address: IpAddr) -> Result<Attempt, Rejection> {
+        self.login_limiter.lock().take_room_code(address, tick()).map_err(too_many_attempts)
+    }
+
     /// Looks up the addresses from which a user logged in before the last restart. The lookup runs in the
     /// background and benefits only later attempts. The current attempt does not wait, because its response
     /// time would reveal which names exist.

@@ -30,6 +30,11 @@ const FALLBACK_PER_USER: Allowance = Allowance { burst: 10.0, per_s: 1.0 / 30.0 
 /// Wrong second-factor codes after a correct password, per user. Three codes in a million are valid at any
 /// time, so an attacker with a stolen password needs 26 years for a 50% chance.
 const CODES: Allowance = Allowance { burst: 10.0, per_s: 1.0 / 3600.0 };
+/// Failed attempts to join a room from one address. The allowance is generous, because receivers keep
+/// retrying the correct code after a server restart, and a code has 44 bits.
+const ROOMS_PER_ADDRESS: Allowance = Allowance { burst: 60.0, per_s: 1.0 };
+/// Failed attempts to join a room from all networks of an IPv6 site.
+const ROOMS_PER_SITE: Allowance = Allowance { burst: 300.0, per_s: 5.0 };
 /// The maximum number of remembered user and address pairs. The set is cleared when it overflows.
 const MAX_KNOWN_LOGINS: usize = 10_000;
 /// The number of leading characters of a name that are used as its rate limit key.
@@ -46,6 +51,8 @@ enum Key {
     /// Second-factor codes for one user from one address. All addresses that the user has not logged in from
     /// share one bucket, whose address is `None`.
     Code(Option<IpAddr>, String),
+    RoomAddress(IpAddr),
+    RoomSite(IpAddr),
 }
 
 impl BucketKey for Key {
@@ -58,6 +65,8 @@ impl BucketKey for Key {
             Key::FallbackAddress(_) => FALLBACK_PER_ADDRESS,
             Key::FallbackUser(_) => FALLBACK_PER_USER,
             Key::Code(..) => CODES,
+            Key::RoomAddress(_) => ROOMS_PER_ADDRESS,
+            Key::RoomSite(_) => ROOMS_PER_SITE,
         }
     }
 }
@@ -115,6 +124,17 @@ impl LoginLimiter {
             }
         };
         Ok(Attempt { address, user, is_known_address, keys })
+    }
+
+    /// Counts an attempt to join a room. Only the address matters, so that a stranger can neither find out
+    /// which rooms are open nor lock others out of a room.
+    ///
+    /// # Errors
+    /// Same as [`LoginLimiter::take`].
+    pub(crate) fn take_room_code(&mut self, address: IpAddr, now: Tick) -> Result<Attempt, Duration> {
+        let keys = vec![Key::RoomAddress(network(address)), Key::RoomSite(site(address))];
+        self.buckets.take(&keys, now)?;
+        Ok(Attempt { address, user: String::new(), is_known_address: false, keys })
     }
 
     /// Additionally counts a second-factor code that came with a correct password. Codes are short, so far
@@ -217,6 +237,16 @@ mod tests {
         let wait = attempts.take(HOME, "admin", Tick(0)).expect_err("no attempt is left");
         assert!(wait <= Duration::from_secs(6), "{wait:?}");
         let _ = attempts.take(HOME, "admin", Tick(0).after(wait)).expect("an attempt is left after the wait");
+    }
+
+    #[test]
+    fn wrong_room_codes_affect_neither_other_addresses_nor_logins() {
+        let mut attempts = LoginLimiter::default();
+        for n in 1..=20 {
+            let tries = (0..1000).take_while(|_| attempts.take_room_code(from(n), Tick(0)).is_ok());
+            assert_eq!(tries.count(), 60);
+        }
+        assert_eq!(exhaust(&mut attempts, from(1), "admin"), 12);
     }
 
     #[test]

@@ -162,13 +162,13 @@ fn wrong_codes_are_rate_limited_but_participants_are_not() {
         let body = json!({ "proof": proof }).to_string();
         let headers = [JSON, ("X-Forwarded-For", address), ("Larder-Room", &ben.token)];
         let path = format!("/api/rooms/{room}/join");
-        let all = (0..30).map(|_| stranger.send("POST", &path, &headers, body.as_bytes()));
+        let all = (0..150).map(|_| stranger.send("POST", &path, &headers, body.as_bytes()));
         let mut all: Vec<u16> = all.map(|response| response.expect("the server responds").status).collect();
         all.dedup();
         all.truncate(2);
         all
     };
-    assert_eq!(statuses("198.18.0.1", "closed", PROOF), [404], "polling a closed room is not throttled");
+    assert_eq!(statuses("198.18.0.4", "closed", PROOF), [404, 429], "a closed room looks like an open one");
     assert_eq!(statuses("198.18.0.1", "room_123", PROOF), [200]);
     assert_eq!(statuses("198.18.0.1", "room_123", "a guess"), [404, 429]);
     assert_eq!(statuses("198.18.0.1", "room%5f123", "a guess"), [400]);
