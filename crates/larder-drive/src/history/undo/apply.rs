@@ -83,9 +83,11 @@ impl Applier<'_> {
             }
         }
         for name in &reversal.remove {
-            // The contents of a removed folder stay in it, so that the folder is one entry of the deleted files.
-            if !reversal.ends_deleted() || self.plan.is_in_tree_after(name.0)? {
-                self.remove(name);
+            match self.plan.position(name.0)? {
+                // The contents of a removed folder stay in it, so that it is one entry of the deleted files.
+                Position::Removed if reversal.ends_deleted() => {}
+                Position::Removed | Position::InTree { .. } => self.remove(name),
+                Position::Unreachable => {}
             }
         }
         if let Some(old) = &reversal.content

@@ -267,10 +267,12 @@ fn is_within(at: &str, folder: &str) -> bool {
     path(folder).contains(&path(at)) || folder.is_empty()
 }
 
-/// In this history, a folder has to move out of a deleted folder that cannot be restored.
 #[test]
-fn a_node_leaves_a_folder_that_stays_deleted() {
+fn histories_that_once_failed_pass() {
+    // A folder has to move out of a deleted folder that cannot be restored.
     Model::run(4_294_967_973);
+    // A hard link was made in a folder that someone else has deleted since.
+    Model::run(8_589_934_684);
 }
 
 #[test]
