@@ -16,7 +16,9 @@ use crate::time;
 use larder_core::{Error, ErrorKind, Result, hex};
 use larder_drive::Clock;
 use larder_store::log::LogDeps;
-use larder_store::log::backup::{self, BackupDeps, ObjectStore, RestoreMode, RestoreReport, Standby, has_backup};
+use larder_store::log::backup::{
+    self, BackupDeps, ObjectStore, RestoreMode, RestoreReport, Standby, has_backup,
+};
 use std::path::Path;
 
 /// Returns the drive's backup, if it already has one or `config` adds one, and saves its settings in the data

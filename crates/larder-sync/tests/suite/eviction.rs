@@ -60,6 +60,7 @@ fn the_log_shrinks_after_the_last_fetch_has_exceeded_the_limit() {
         let deadline = Instant::now() + Duration::from_secs(60);
         while jobs.store.log_bytes().expect("the length is known") > LIMIT {
             assert!(Instant::now() < deadline, "the log stays above its limit");
+            #[expect(clippy::disallowed_methods, reason = "polls for the evictor, which sends no event")]
             std::thread::sleep(Duration::from_millis(10));
         }
     }
