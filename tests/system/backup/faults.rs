@@ -225,9 +225,10 @@ fn restore_needs_salvage_to_skip_lost_data() {
     let largest = objects.names("").into_iter().max_by_key(size).expect("there are objects");
     objects.flip_bit_in(&largest, size(&largest) / 2);
 
-    let rejected = backup_env(&[]).run(&[&SERVE[..], &["--restore-from", &url]].concat(), TIMEOUT_SECS);
+    let rejected =
+        backup_env(&[]).run(&[&SERVE[..], &["--restore-from", &url, "--take-over"]].concat(), TIMEOUT_SECS);
     assert!(rejected.code() == 1 && rejected.stderr.contains("--salvage"), "{rejected}");
-    let replacement = backup_env(&["--restore-from", &url, "--salvage"]);
+    let replacement = backup_env(&["--restore-from", &url, "--take-over", "--salvage"]);
     let server = replacement.start();
     assert_eq!(get(&mut server.client(), "letter"), b"before the damage");
     let log = replacement.log();

@@ -6,8 +6,10 @@ use larder_backends::directory::Directory;
 use larder_core::stop::Stop;
 use larder_core::{ErrorKind, Result};
 use larder_store::log::backup::ObjectStore;
+use larder_testkit::backup_loss::{Damage, ServerState, check_each_object};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use tempfile::TempDir;
 
 /// Returns a store, its path, and the temporary directory that contains it.
@@ -26,6 +28,18 @@ fn entry_count(path: &Path) -> usize {
 #[test]
 fn put_get_range_and_delete() -> Result<()> {
     check_conformance(&create().0)
+}
+
+#[test]
+fn running_server_heals_each_lost_file() {
+    let (store, _, _scratch) = create();
+    check_each_object(Arc::new(store), Damage::Lose, ServerState::Running);
+}
+
+#[test]
+fn restore_is_complete_or_names_each_corrupt_file() {
+    let (store, _, _scratch) = create();
+    check_each_object(Arc::new(store), Damage::Corrupt, ServerState::Gone);
 }
 
 #[test]
