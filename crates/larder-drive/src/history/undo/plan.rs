@@ -68,6 +68,7 @@ impl<'a> Plan<'a> {
             folders: RefCell::default(),
         };
         plan.report_overtaken(&overtaken, filter)?;
+        plan.drop_hidden_names()?;
         plan.restrict_to_path(filter)?;
         for id in plan.ids() {
             stop::check()?;
@@ -96,6 +97,26 @@ impl<'a> Plan<'a> {
             {
                 self.problems.add(path, changed_by_others())?;
             }
+        }
+        Ok(())
+    }
+
+    /// Does not give back names whose folder was already deleted when the node left it. Such a node was
+    /// restored from that folder, so the way back is to delete the node.
+    fn drop_hidden_names(&mut self) -> Result<()> {
+        for id in self.ids() {
+            stop::check()?;
+            let mut visible = Vec::new();
+            for (location, lost_at) in &self.reversals[&id].add {
+                let was_hidden = match self.ancestor_deleted_by_others(location.0)? {
+                    Some(folder) => self.protected.get(&folder).is_none_or(|deleted_at| deleted_at < lost_at),
+                    None => false,
+                };
+                if !was_hidden {
+                    visible.push((location.clone(), *lost_at));
+                }
+            }
+            self.reversals.entry(id).and_modify(|reversal| reversal.add = visible);
         }
         Ok(())
     }
@@ -136,24 +157,24 @@ impl<'a> Plan<'a> {
             }
         }
         for (parent, _) in &reversal.remove {
-            if !reversal.add.is_empty() && self.is_deleted_by_others(*parent)? {
+            if !reversal.add.is_empty() && self.ancestor_deleted_by_others(*parent)?.is_some() {
                 return Err(folder_deleted());
             }
         }
         Ok(())
     }
 
-    /// Returns true if a change that is not selected has deleted `folder` or a folder above it.
-    fn is_deleted_by_others(&self, folder: NodeId) -> Result<bool> {
+    /// Returns the nearest deleted folder at or above `folder`, if a change that is not selected deleted it.
+    fn ancestor_deleted_by_others(&self, folder: NodeId) -> Result<Option<NodeId>> {
         let mut current = folder;
         for _ in 0..MAX_PATH_DEPTH {
             let Some(folder) = self.folder(current)? else { break };
             if folder.is_deleted {
-                return Ok(!self.reversals.contains_key(&current));
+                return Ok((!self.reversals.contains_key(&current)).then_some(current));
             }
             current = folder.location.0;
         }
-        Ok(false)
+        Ok(None)
     }
 
     /// Gives each name to the node that had it last.
@@ -238,7 +259,7 @@ impl<'a> Plan<'a> {
 
     /// Returns the folders at or above `folder` that the undo would leave deleted, and that appeared before
     /// `time`. Returns none if keeping them would not bring `folder` into the tree.
-    fn removed_ancestors(&self, folder: NodeId, time: Timestamp) -> Result<Vec<(NodeId, Location)>> {
+    fn removed_ancestors(&self, folder: NodeId, mut time: Timestamp) -> Result<Vec<(NodeId, Location)>> {
         let ancestors = self.ancestors_after(folder)?;
         if ancestors.last().is_some_and(|(_, top)| top.location.0 != NodeId::ROOT) {
             return Ok(Vec::new());
@@ -248,9 +269,11 @@ impl<'a> Plan<'a> {
             if !ancestor.is_deleted {
                 continue;
             }
-            if self.reversals.get(&id).is_none_or(|reversal| reversal.since > time) {
+            let Some(reversal) = self.reversals.get(&id).filter(|reversal| reversal.since <= time) else {
                 return Ok(Vec::new());
-            }
+            };
+            // A later move of this folder may have taken the protected work into newer folders.
+            time = time.max(reversal.until);
             removed.push((id, ancestor.location));
         }
         Ok(removed)
@@ -266,8 +289,9 @@ impl<'a> Plan<'a> {
             for ((folder, _), _) in &reversal.add {
                 is_unreachable |= self.position(*folder)? == Position::Unreachable;
             }
-            if reversal.content.is_some() {
-                is_unreachable |= self.best_position(id)? == Position::Unreachable;
+            if reversal.content.is_some() && self.best_position(id)? == Position::Unreachable {
+                // A file that is in the tree now is being removed, and keeps a hard link in a deleted folder.
+                is_unreachable |= !is_in_tree(self.history.catalog(), id)?;
             }
             if is_unreachable {
                 self.give_up(id, folder_deleted())?;

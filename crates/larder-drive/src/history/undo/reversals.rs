@@ -17,6 +17,8 @@ pub(super) struct Reversal {
     pub(super) node: Node,
     /// The time of the first change that is taken back.
     pub(super) since: Timestamp,
+    /// The time of the last change that is taken back.
+    pub(super) until: Timestamp,
     /// The present names that the node gives up.
     pub(super) remove: Vec<Location>,
     /// The names that the node gets back, each with the time at which it last lost the name.
@@ -116,8 +118,9 @@ impl History<'_> {
     /// the node was deleted permanently, or is still hidden.
     fn reversal(&self, run: &[PastChange]) -> Result<Option<Reversal>> {
         let Some(node) = self.retained_node(run[0].node)?.filter(|node| !node.draft) else { return Ok(None) };
+        let (since, until) = (run[0].at, run[run.len() - 1].at);
         let mut reversal =
-            Reversal { node, since: run[0].at, remove: Vec::new(), add: Vec::new(), content: None };
+            Reversal { node, since, until, remove: Vec::new(), add: Vec::new(), content: None };
         if run.iter().any(|change| change.kind == PastChangeKind::Created) {
             if reversal.node.nlink > 0 {
                 reversal.remove = self.catalog().names(reversal.node.id)?;

@@ -273,6 +273,12 @@ fn histories_that_once_failed_pass() {
     Model::run(4_294_967_973);
     // A hard link was made in a folder that someone else has deleted since.
     Model::run(8_589_934_684);
+    // An undo takes a file out of a deleted folder, and is then reverted.
+    Model::run(8_589_935_413);
+    // A new folder with someone else's file is moved into an even newer folder.
+    Model::run(8_589_941_050);
+    // An overwritten file is removed, and its only other name is in a deleted folder.
+    Model::run(8_589_943_519);
 }
 
 #[test]
