@@ -1542,7 +1542,7 @@ export interface paths {
          */
         post: operations["post_api_projects_project_undo"];
         /**
-         * Takes back the project's last undo, or its last restore of many deleted files.
+         * Takes back the caller's last undo, or their last restore of many deleted files.
          * @description Owners and editors of the project.
          */
         delete: operations["delete_api_projects_project_undo"];
@@ -2695,26 +2695,18 @@ export interface components {
         };
         /** @description The result of a password change. */
         ChangedPassword: {
-            /** @description The number of devices and app passwords that remain valid. */
-            devices: number;
             /** @description Everything that can still log in to the account without the new password. */
             credentials?: components["schemas"]["Credential"][];
+            /** @description The number of devices and app passwords that remain valid. */
+            devices: number;
             /** @description The number of share links that the user has created, which keep working. */
             share_links?: number;
-        };
-        /** @description A way to log in to an account without its password. */
-        Credential: {
-            created_at: string;
-            id: string;
-            /** @enum {string} */
-            kind: "device" | "app" | "passkey" | "identity";
-            name: string;
         };
         /** @description Selects the changes to take back. */
         ChangesToUndo: {
             /** @description Only changes by the user with this name. */
             by?: string | null;
-            /** @description Only changes made on the device with this name. */
+            /** @description Only changes made on the device with this name. An empty name selects changes made in a browser. */
             device?: string | null;
             /** @description Only changes at or under this path. */
             path?: string | null;
@@ -2771,6 +2763,20 @@ export interface components {
         CreatedShare: components["schemas"]["Share"] & {
             /** @description The secret token, which is also part of the link. */
             token: string;
+        };
+        /** @description A way to log in to an account without its password. */
+        Credential: {
+            /**
+             * Format: date-time
+             * @description When it was added.
+             */
+            created_at: string;
+            /** @description The ID of the token, passkey or linked identity. */
+            id: string;
+            /** @enum {string} */
+            kind: "device" | "app" | "passkey" | "identity";
+            /** @description The name that its creator chose. */
+            name: string;
         };
         /** @description The password, sent again from within a session. The server verifies it in the same way as for a login. */
         CurrentPassword: {
@@ -3811,6 +3817,11 @@ export interface components {
             password?: string | null;
             /** @description The path of the file or folder to share. An empty string shares the whole project. */
             path: string;
+            /**
+             * Format: u-int64
+             * @description The total size of the files that visitors can upload in bytes. Defaults to 10 GiB.
+             */
+            upload_bytes?: number | null;
         };
         /** @description New rate limits, which replace all previous ones. */
         NewSpeeds: {
@@ -4082,6 +4093,8 @@ export interface components {
             history_purged_at?: string | null;
             /** @description The project ID, which never changes. URLs accept either the ID or the name. */
             id: string;
+            /** @description True if devices of different members may download from each other on a local network. */
+            member_peers?: boolean;
             /**
              * Format: u-int64
              * @description The number of members.
@@ -4127,6 +4140,11 @@ export interface components {
              * @description If set, the update is rejected unless the project is at this version.
              */
             if_version?: number | null;
+            /**
+             * @description Whether devices of different members may download from each other on a local network. Any member can
+             *     then find out which files the others have opened, and the names and addresses of their devices.
+             */
+            member_peers?: boolean | null;
             /** @description The new name. */
             name?: string | null;
             /**
@@ -4925,6 +4943,11 @@ export interface components {
             path?: string | null;
             /** @description The project ID. */
             project: string;
+            /**
+             * Format: u-int64
+             * @description The total size of the files that visitors can upload in bytes, or null if uploads are not allowed.
+             */
+            upload_bytes?: number | null;
         };
         /** @description A request to update a share link. Omitted fields are left unchanged. */
         ShareUpdate: {
@@ -4947,6 +4970,11 @@ export interface components {
             kind?: "read" | "upload" | "both" | null;
             /** @description The password required to open the link, 8 to 1,024 bytes. Null removes the password. */
             password?: string | null;
+            /**
+             * Format: u-int64
+             * @description The total size of the files that visitors can upload in bytes.
+             */
+            upload_bytes?: number | null;
         };
         /** @description The rate limits for a time window in the week. */
         SpeedWindow: {
@@ -5269,6 +5297,8 @@ export interface components {
         User: {
             /** @description The email address. */
             email?: string | null;
+            /** @description The number of linked OpenID identities. */
+            identities?: number;
             /** @description The user name, which never changes. */
             name: string;
             /** @description The number of passkeys. */
@@ -8807,7 +8837,10 @@ export interface operations {
     delete_api_projects_project_undo: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                /** @description With `respond-async`, a request that takes longer than a second continues as a background job. */
+                Prefer?: string;
+            };
             path: {
                 project: string;
             };
@@ -8822,6 +8855,15 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["UndoResult"];
+                };
+            };
+            /** @description The request continues as a background job */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["JobState"];
                 };
             };
             /** @description A problem. `kind` is for applications, and `detail` is for people */

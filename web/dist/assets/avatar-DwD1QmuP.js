@@ -1,1 +1,0 @@
-import{hn as e,un as t}from"./index-BzJ-7auQ.js";/* empty css             */var n=e(`<span class="avatar compact"aria-hidden=true>`);function r(e){return(()=>{var r=n();return t(r,()=>e.user.slice(0,2).toUpperCase()),r})()}export{r as t};

@@ -1,1 +1,0 @@
-import{Qt as e,Rt as t,X as n,ct as r,dt as i,en as a}from"./index-BzJ-7auQ.js";function o(e){return t(e.project)?.name??e.project}function s(e){let t=r(i(e.path)).split(`/`).filter(Boolean);return[o(e),...t].join(` › `)}function c(t){t.type===`folder`?a(e(o(t),t.path)):n(e(o(t),i(t.path)),t.name)}function l(t){a(e(o(t),i(t.path)))}export{c as n,l as r,s as t};

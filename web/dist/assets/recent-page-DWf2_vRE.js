@@ -1,1 +1,0 @@
-import{En as e,Ht as t,Mt as n}from"./index-BzJ-7auQ.js";import{n as r,t as i}from"./collection-page-Dbb8VEBm.js";var a=()=>n().recent.page,o=200;function s(){let n=r(()=>o,()=>t.get(`/api/recent`,{query:{limit:o}}));return e(i,{collection:n,get title(){return a().title},get empty(){return{title:a().empty,text:a().emptyHint}}})}export{s as default};

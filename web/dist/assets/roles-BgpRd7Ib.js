@@ -1,1 +1,0 @@
-import{Mt as e}from"./index-BzJ-7auQ.js";var t=()=>e().people.roles;function n(e){return t()[e]}function r(){return[`editor`,`viewer`,`owner`].map(e=>[e,n(e)])}export{r as n,n as t};

@@ -1,1 +1,0 @@
-import{En as e,Mt as t,On as n,R as r,z as i}from"./index-BzJ-7auQ.js";import{n as a,t as o}from"./collection-page-Dbb8VEBm.js";var s=()=>t().starred.page;function c(){let t=n(i),c=a(()=>t(),async()=>({items:await r(),total:null}));return e(o,{collection:c,get title(){return s().title},get empty(){return{title:s().empty,text:s().emptyHint}}})}export{c as default};
