@@ -226,10 +226,16 @@ fn restore_can_see_whom_it_would_replace() {
     assert_eq!((primary.last_upload, primary.is_in_cluster), (Some(first.now()), false));
     assert_eq!(first.objects.names(""), names);
 
-    next.objects.set_hook(|_, name| {
-        if name.starts_with("file/") { Err(larder_core::Error::unavailable("cut off")) } else { Ok(()) }
-    });
-    assert!(next.try_restore(RestoreMode::TakeOver).is_err());
+    let restore_until = |failing: Method, prefix: &'static str| {
+        next.objects.set_hook(move |method, name| {
+            let is_cut_off = method == failing && name.starts_with(prefix);
+            if is_cut_off { Err(larder_core::Error::unavailable("cut off")) } else { Ok(()) }
+        });
+        assert!(next.try_restore(RestoreMode::TakeOver).is_err());
+    };
+    restore_until(Method::Get, "file/");
+    assert_eq!(primary_seen_by(&next), Some(primary), "a restore downloads before it claims the backup");
+    restore_until(Method::Put, "state/");
     assert_eq!(primary_seen_by(&next), None, "resuming replaces nobody");
 }
 
