@@ -10,11 +10,6 @@ use std::path::{Path, PathBuf};
 /// A folder that every backup has.
 const MANIFEST_FOLDER: &str = "state";
 
-/// Returns the directory that the backup location `url` names, or `None` if it names a bucket.
-pub fn as_directory(url: &str) -> Option<&Path> {
-    url.starts_with('/').then(|| Path::new(url))
-}
-
 /// Returns the marker of the backup in `path`. If there is no backup and `may_create` is true, prepares the
 /// directory for one. `mount_point` is where the server is about to mount its drive.
 ///

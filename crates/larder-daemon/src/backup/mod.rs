@@ -6,7 +6,7 @@
 //! - `status` reports the backup's progress and estimated cost.
 //! - `drill` tests a restore.
 
-pub mod directory;
+mod directory;
 pub mod drill;
 pub mod start;
 pub mod status;

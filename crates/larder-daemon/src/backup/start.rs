@@ -3,11 +3,11 @@
 //! New settings are first tested against the bucket, and the data directory is left untouched if they are
 //! wrong. Starting with unchanged settings must work even if the bucket is unreachable.
 
-use super::directory::{self, as_directory};
+use super::directory;
 use crate::config::StoreSettings;
 use crate::config::backup::BackupConfig;
 use crate::config::backup_record::{
-    BackupRecord, DriveBackup, KEY_FILE, PointInTimeView, missing_credentials_error,
+    BackupRecord, DriveBackup, KEY_FILE, PointInTimeView, as_directory, missing_credentials_error,
 };
 use crate::config::key_file::read_key;
 use crate::control::store::ScrubResponse;

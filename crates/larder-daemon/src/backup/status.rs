@@ -1,8 +1,7 @@
 //! The status of a backup, for `larder backup status`, `doctor` and the server's health check. It contains no
 //! secrets.
 
-use super::directory::as_directory;
-use crate::config::backup_record::{DriveBackup, KEY_FILE};
+use crate::config::backup_record::{DriveBackup, KEY_FILE, as_directory};
 use crate::drive::open_drive::OpenDrive;
 use crate::time::rfc3339;
 use larder_core::SECOND_NS;

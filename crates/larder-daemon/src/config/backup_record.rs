@@ -5,7 +5,6 @@
 
 use super::key_file::read_key;
 use crate::actor::host_name;
-use crate::backup::directory::as_directory;
 use larder_backends::directory::Directory;
 use larder_backends::postgres::PrimaryLease;
 use larder_backends::s3::{S3, S3Credentials, S3Url};
@@ -28,6 +27,11 @@ const RECORD_FILE: &str = "copy.json";
 /// its clients.
 const TLS_FILES: [&str; 4] =
     [self_signed::CERT_FILE, self_signed::KEY_FILE, acme::CERTIFICATE_FILE, acme::RECORD_FILE];
+
+/// Returns the directory that the backup location `url` names, or `None` if it names a bucket.
+pub fn as_directory(url: &str) -> Option<&Path> {
+    url.starts_with('/').then(|| Path::new(url))
+}
 
 /// The saved location and settings of a backup.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

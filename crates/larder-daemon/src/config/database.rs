@@ -2,8 +2,8 @@
 
 use super::Config;
 use super::backup::BackupConfig;
+use super::backup_record::as_directory;
 use super::options::ServerOptions;
-use crate::backup::directory::as_directory;
 use larder_backends::postgres::PostgresUrl;
 use larder_core::{Error, Result};
 use std::os::unix::ffi::OsStrExt;
