@@ -277,14 +277,14 @@ impl Notifications {
         has_any
     }
 
-    /// Waits for the notification `expected`. Panics if any other arrives first, except for watchdog
-    /// messages.
+    /// Returns the next notification that is not a watchdog message. The watchdog runs on its own timer, so
+    /// its messages can arrive at any point, even before `READY=1`.
     #[track_caller]
-    fn wait_for(&self, expected: &str) {
+    fn next_state(&self) -> String {
         loop {
-            match self.next() {
-                other if other == expected => return,
-                other => assert_eq!(other, "WATCHDOG=1"),
+            let notification = self.next();
+            if notification != "WATCHDOG=1" {
+                return notification;
             }
         }
     }
@@ -309,14 +309,14 @@ fn systemd_gets_the_status_but_no_password() {
         .nth(1)
         .and_then(|rest| rest.split(' ').next())
         .expect("a password is printed");
-    let ready = notifications.next();
+    let ready = notifications.next_state();
     let status = ready.strip_prefix("READY=1\nSTATUS=").expect("the server is ready");
     assert!(status.starts_with("WebDAV http://") && !status.contains(password), "{ready}");
     for _ in 0..3 {
         assert_eq!(notifications.next(), "WATCHDOG=1");
     }
     signal(server.id(), libc::SIGTERM);
-    notifications.wait_for("STOPPING=1");
+    assert_eq!(notifications.next_state(), "STOPPING=1");
 }
 
 #[test]
@@ -336,13 +336,13 @@ fn mount_service_exits_when_the_server_unmounts() {
         || std::fs::read_to_string("/proc/self/mounts").expect("the mount table is read").contains(&dir);
     for by_signal in [true, false] {
         let service = start(&mut service(&env, &["mount", &data, &dir]));
-        let ready = notifications.next();
+        let ready = notifications.next_state();
         assert!(ready.starts_with("READY=1\nSTATUS=mounted at "), "{ready}");
         assert_eq!(notifications.next(), "WATCHDOG=1");
         assert!(is_mounted());
         if by_signal {
             service.signal(libc::SIGTERM);
-            notifications.wait_for("STOPPING=1");
+            assert_eq!(notifications.next_state(), "STOPPING=1");
         } else {
             env.run(&["umount", &dir], TIMEOUT_SECS).ok();
         }
@@ -365,12 +365,12 @@ fn all_projects_mount_is_a_single_systemd_service() {
     let notifications = Notifications::listen(&env);
     let url = format!("http://{}/", server.address());
     let service = start(&mut service(&env, &["mount", &url, &env.mount_point().display().to_string()]));
-    let ready = notifications.next();
+    let ready = notifications.next_state();
     assert!(ready.starts_with("READY=1\nSTATUS=mounted at "), "{ready}");
     assert_eq!(notifications.next(), "WATCHDOG=1");
     assert!(support::watchdog::is_mounted(&env.mount_point().join("home")));
     service.signal(libc::SIGTERM);
-    notifications.wait_for("STOPPING=1");
+    assert_eq!(notifications.next_state(), "STOPPING=1");
     service.finish(TIMEOUT_SECS).ok();
     assert!(!support::watchdog::is_mounted(&env.mount_point().join("home")));
     assert!(server.stop().success());
