@@ -6,11 +6,10 @@ use crate::{progress, prompt};
 use clap::Subcommand;
 use larder_core::{Error, Result};
 use larder_daemon::backup::drill::DrillResponse;
-use larder_daemon::backup::start;
 use larder_daemon::backup::status::{BackupResponse, Role, USD_PER_GIB_MONTH, USD_PER_THOUSAND_PUTS};
 use larder_daemon::config::StoreSettings;
 use larder_daemon::config::backup_record::as_directory;
-use larder_daemon::control::backup::{BackupChangeResponse, VerifyResponse};
+use larder_daemon::control::backup::{BackupChangeResponse, VerifyResponse, find_damage};
 use larder_daemon::control::client::decode;
 use larder_daemon::control::protocol::{BackupRequest, ControlRequest};
 use larder_daemon::time::{rfc3339, to_local};
@@ -160,7 +159,7 @@ pub fn report_restore(store: &StoreSettings, restored: &RestoreReport, is_salvag
     }
     let mut fields = Fields::default();
     fields.add_each("Lost", &restored.lost);
-    let damage = start::find_damage(store);
+    let damage = find_damage(store);
     if let Ok((lost, scrubbed)) = &damage {
         fields.add_each("Lost", lost.iter().filter(|name| !restored.lost.contains(name)));
         fields.add_each("Damaged", &scrubbed.damaged);

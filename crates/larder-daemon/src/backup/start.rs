@@ -10,8 +10,7 @@ use crate::config::backup_record::{
     BackupRecord, DriveBackup, KEY_FILE, PointInTimeView, as_directory, missing_credentials_error,
 };
 use crate::config::key_file::read_key;
-use crate::control::store::ScrubResponse;
-use crate::drive::open_drive::{OpenDrive, log_deps, prepare_directory};
+use crate::drive::open_drive::{log_deps, prepare_directory};
 use crate::time;
 use larder_core::{Error, ErrorKind, Result, hex};
 use larder_drive::Clock;
@@ -120,19 +119,6 @@ pub fn restore(
     })?;
     record.view = at.map(|at| PointInTimeView { asked: at.to_owned(), as_of: time::rfc3339(restored.as_of) });
     record.save(data).map(|()| Some(restored))
-}
-
-/// Checks a drive that has just been salvaged. Returns the lost objects that the restore itself did not need,
-/// and the result of a scrub, which lists the damaged files.
-pub fn find_damage(store: &StoreSettings) -> Result<(Vec<String>, ScrubResponse)> {
-    let opened = OpenDrive::open(store)?;
-    let check = || {
-        let verified = opened.store.backup().map(|backup| backup.verify_quickly(&mut |_| ())).transpose()?;
-        let scrubbed = opened.maintenance.scrub(None, &|_| (), &|_, _| ())?;
-        Ok((verified.unwrap_or_default().damaged, ScrubResponse::new(&opened, scrubbed)))
-    };
-    let damage = check();
-    opened.close().and(damage)
 }
 
 /// Checks that a restore may take the backup away from the server that made it. The user always has to

@@ -1,9 +1,10 @@
 //! Implements `larder backup status` and the other backup commands. Their responses never contain secrets.
 
 use super::protocol::{BackupRequest, encode};
-use super::store::damaged_paths;
+use super::store::{ScrubResponse, damaged_paths};
 use crate::backup::drill::drill;
 use crate::backup::status::BackupResponse;
+use crate::config::StoreSettings;
 use crate::config::backup_record::BackupRecord;
 use crate::drive::open_drive::OpenDrive;
 use larder_core::{Error, Result};
@@ -139,4 +140,17 @@ fn progress_counter(
         let total = if total == 0 { 0 } else { total.max(*done) };
         progress(TaskProgress { step: step.into(), done: *done, total, bytes: true });
     }
+}
+
+/// Checks a drive that has just been salvaged. Returns the lost objects that the restore itself did not need,
+/// and the result of a scrub, which lists the damaged files.
+pub fn find_damage(store: &StoreSettings) -> Result<(Vec<String>, ScrubResponse)> {
+    let opened = OpenDrive::open(store)?;
+    let check = || {
+        let verified = opened.store.backup().map(|backup| backup.verify_quickly(&mut |_| ())).transpose()?;
+        let scrubbed = opened.maintenance.scrub(None, &|_| (), &|_, _| ())?;
+        Ok((verified.unwrap_or_default().damaged, ScrubResponse::new(&opened, scrubbed)))
+    };
+    let damage = check();
+    opened.close().and(damage)
 }
