@@ -20,6 +20,7 @@ pub(super) struct Rejection {
     /// The bucket's region, if the response includes it.
     region: Option<String>,
     is_clock_skew: bool,
+    is_full: bool,
 }
 
 impl Rejection {
@@ -31,7 +32,11 @@ impl Rejection {
         let region = region.or_else(|| element(&body, "Region")).filter(|region| is_name(region));
         let is_clock_skew = code == "RequestTimeTooSkewed"
             || CLOCK_SKEW_PHRASES.iter().any(|phrase| message.contains(phrase));
-        Self { status, code: code.to_owned(), region: region.map(str::to_owned), is_clock_skew }
+        // Ceph and MinIO have codes for a full bucket. Backblaze B2 and Garage only say so in the message.
+        let is_full = status == StatusCode::INSUFFICIENT_STORAGE
+            || code.ends_with("QuotaExceeded")
+            || ["storage cap exceeded", "quota is reached"].iter().any(|phrase| message.contains(phrase));
+        Self { status, code: code.to_owned(), region: region.map(str::to_owned), is_clock_skew, is_full }
     }
 
     /// Returns true if the store reports that the object does not exist. The status alone is not enough,
@@ -54,6 +59,9 @@ impl Rejection {
         let denied = |message: &str| Error::denied(format!("{message} ({response})"));
         let other_region = self.region.as_deref().filter(|other| *other != region);
         match (self.code.as_str(), other_region) {
+            _ if self.is_full => unavailable("the bucket is full").with_hint(
+                "raise its quota, or delete expired restore points with `larder backup prune --force`",
+            ),
             _ if self.is_transient() => unavailable("the store is busy or has failed"),
             ("NoSuchBucket", _) => unavailable("the bucket does not exist")
                 .with_hint("create it, or correct its name in the URL"),
@@ -70,7 +78,12 @@ impl Rejection {
                 "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; the key needs s3:GetObject, \
                  s3:PutObject, s3:DeleteObject and s3:ListBucket",
             ),
-            (code, Some(other)) if self.status.is_redirection() || code.starts_with("Authorization") => {
+            // MinIO answers an upload that is signed for another region with `MissingFields`.
+            (code, Some(other))
+                if self.status.is_redirection()
+                    || code.starts_with("Authorization")
+                    || code == "MissingFields" =>
+            {
                 unavailable(&format!("the bucket is in region {other}, not in {region}"))
                     .with_hint(format!("set region={other} in the bucket URL"))
             }
@@ -94,8 +107,9 @@ fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
 mod tests {
     use super::*;
 
-    /// AWS responses, each with a word that the resulting error must contain.
-    const RESPONSES: [(u16, &str, &str); 7] = [
+    /// Responses, each with a word that the resulting error must contain.
+    const RESPONSES: [(u16, &str, &str); 8] = [
+        (403, "<Code>QuotaExceeded</Code>", "prune"),
         (403, "<Code>AccessDenied</Code><Message>Request has expired</Message>", "clocks"),
         (403, "<Code>AccessDenied</Code><Message>Access Denied</Message>", "s3:ListBucket"),
         (400, "<Code>ExpiredToken</Code><Message>The provided token has expired.</Message>", "session"),

@@ -1,11 +1,12 @@
-//! Tests the S3 client against Garage, the in-memory store, and canned responses.
+//! Tests the S3 client against Garage, MinIO, the in-memory store, and canned responses.
 
 use crate::objects::check_conformance;
 use larder_backends::s3::{S3, S3Credentials};
 use larder_core::stop::Stop;
 use larder_core::{Error, ErrorKind};
 use larder_store::log::backup::ObjectStore;
-use larder_testkit::bucket::Bucket;
+use larder_testkit::backup_loss::{Damage, ServerState, check_each_object};
+use larder_testkit::bucket::{Bucket, S3Server};
 use larder_testkit::objects::{Faults, MemoryObjects};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -24,16 +25,6 @@ fn client(url: &str) -> S3 {
 
 fn in_memory() -> Bucket {
     Bucket::in_memory(Ipv4Addr::LOCALHOST.into(), MemoryObjects::new())
-}
-
-/// Starts Garage. If it is not installed, reports the test as skipped and returns `None`.
-fn garage() -> Option<Bucket> {
-    let bucket = Bucket::start();
-    if bucket.objects().is_some() {
-        larder_testkit::skip("garage is not installed");
-        return None;
-    }
-    Some(bucket)
 }
 
 fn message_with_hint(error: &Error) -> String {
@@ -140,10 +131,38 @@ fn check_outages(bucket: &Bucket) -> larder_core::Result<()> {
 #[test]
 #[ignore = "needs Garage; tests/run runs it"]
 fn garage_behaves_like_the_in_memory_store() -> larder_core::Result<()> {
-    let Some(bucket) = garage() else { return Ok(()) };
+    check_real_server(S3Server::Garage)
+}
+
+#[test]
+#[ignore = "needs MinIO; tests/run runs it"]
+fn minio_behaves_like_the_in_memory_store() -> larder_core::Result<()> {
+    check_real_server(S3Server::Minio)
+}
+
+fn check_real_server(server: S3Server) -> larder_core::Result<()> {
+    let Some(bucket) = Bucket::start_real(server) else { return Ok(()) };
     check_objects(&bucket)?;
     check_wrong_settings(&bucket);
     check_outages(&bucket)
+}
+
+#[test]
+#[ignore = "needs Garage; tests/run runs it"]
+fn backup_in_garage_survives_the_loss_of_each_object() {
+    check_losses(S3Server::Garage);
+}
+
+#[test]
+#[ignore = "needs MinIO; tests/run runs it"]
+fn backup_in_minio_survives_the_loss_of_each_object() {
+    check_losses(S3Server::Minio);
+}
+
+fn check_losses(server: S3Server) {
+    let Some(bucket) = Bucket::start_real(server) else { return };
+    check_each_object(Arc::new(client(&bucket.url("healed"))), Damage::Lose, ServerState::Running);
+    check_each_object(Arc::new(client(&bucket.url("restored"))), Damage::Corrupt, ServerState::Gone);
 }
 
 /// Fails the next `count` requests with a transient error.
@@ -239,7 +258,7 @@ fn slow_connection_does_not_time_out() -> larder_core::Result<()> {
 #[test]
 #[ignore = "needs Garage; tests/run runs it"]
 fn store_rejects_an_upload_corrupted_in_transit() {
-    let Some(bucket) = garage() else { return };
+    let Some(bucket) = Bucket::start_real(S3Server::Garage) else { return };
     let proxy = proxy_to(bucket.address(), |bytes| {
         bytes.iter_mut().filter(|byte| **byte == 0).for_each(|byte| *byte = 1)
     });
@@ -304,7 +323,11 @@ fn tls_needs_a_certificate_that_the_system_trusts() -> Result<(), Box<dyn std::e
         println!("{:?}", client(&url).get("a", None).map_err(|error| message_with_hint(&error)));
         return Ok(());
     }
-    let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
+    // Like `openssl req -x509`, mark the certificate as a CA.
+    let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()])?;
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let signing_key = rcgen::KeyPair::generate()?;
+    let own = rcgen::CertifiedKey { cert: params.self_signed(&signing_key)?, signing_key };
     let other = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     let key = rustls::pki_types::PrivateKeyDer::try_from(own.signing_key.serialize_der())?;
     #[expect(deprecated, reason = "aws-lc-rs has post-quantum algorithms, but compiles C code for minutes")]

@@ -4,13 +4,15 @@
 //! None of its processes outlive the test, even if the test is killed.
 
 mod endpoint;
-mod garage;
+mod process;
+
+pub use process::S3Server;
 
 use crate::free_port;
 use crate::objects::MemoryObjects;
 use endpoint::Endpoint;
-use garage::Garage;
 use parking_lot::Mutex;
+use process::ServerProcess;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// An S3 store with one bucket and one access key, served over plain HTTP. Its objects are deleted when it is
@@ -51,12 +53,26 @@ impl Bucket {
 
     /// Starts a store on an address of this machine, such as a bridge's address.
     pub fn start_on(ip: IpAddr) -> Self {
-        if !Garage::is_installed() {
+        if !S3Server::Garage.is_installed() {
             println!("garage is not on the PATH: the bucket is in memory");
             return Self::in_memory(ip, MemoryObjects::new());
         }
+        Self::spawn(S3Server::Garage, ip)
+    }
+
+    /// Starts `server` on the loopback address. If it is not installed, reports the test as skipped and
+    /// returns `None`.
+    pub fn start_real(server: S3Server) -> Option<Self> {
+        if !server.is_installed() {
+            crate::skip(&format!("{} is not installed", server.binary()));
+            return None;
+        }
+        Some(Self::spawn(server, Ipv4Addr::LOCALHOST.into()))
+    }
+
+    fn spawn(server: S3Server, ip: IpAddr) -> Self {
         let address = SocketAddr::new(ip, free_port());
-        Self { address, server: Mutex::new(Box::new(Garage::new(address))), objects: None }
+        Self { address, server: Mutex::new(Box::new(ServerProcess::new(server, address))), objects: None }
     }
 
     /// Starts a store that serves `objects`, including their fault injection and counters. Object names
@@ -82,7 +98,7 @@ impl Bucket {
         format!("s3://{}/{prefix}?endpoint=http://{address}&region={}", Self::NAME, Self::REGION)
     }
 
-    /// Returns the objects of an in-memory store, or `None` if the store is Garage.
+    /// Returns the objects of an in-memory store, or `None` if the store is a real server.
     pub fn objects(&self) -> Option<&MemoryObjects> {
         self.objects.as_ref()
     }
