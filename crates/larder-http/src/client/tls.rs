@@ -2,8 +2,8 @@
 
 use larder_core::{Error, Result};
 use parking_lot::RwLock;
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{
@@ -144,6 +144,9 @@ pub struct Verifier {
 struct Trusted {
     /// The anchors chosen by the user. Empty if the system's certificates are used.
     pinned: Vec<TrustAnchor>,
+    /// The system's certificates, unless the user has chosen anchors. One of them may be the self-signed
+    /// certificate of a server.
+    system: Vec<CertificateDer<'static>>,
     /// The WebPKI verifier. `None` if there are no root certificates, for example because only fingerprints
     /// are pinned.
     webpki: Option<Arc<WebPkiServerVerifier>>,
@@ -157,14 +160,13 @@ impl Trusted {
                 roots.add(CertificateDer::from(der.clone())).map_err(|e| invalid_certificate(&e))?;
             }
         }
-        if pinned.is_empty() {
-            roots.add_parsable_certificates(system_certificates());
-        }
+        let system = if pinned.is_empty() { system_certificates() } else { Vec::new() };
+        roots.add_parsable_certificates(system.iter().cloned());
         if roots.is_empty() {
-            return Ok(Self { pinned, webpki: None });
+            return Ok(Self { pinned, system, webpki: None });
         }
         let webpki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider());
-        Ok(Self { pinned, webpki: Some(webpki.build().map_err(|e| invalid_certificate(&e))?) })
+        Ok(Self { pinned, system, webpki: Some(webpki.build().map_err(|e| invalid_certificate(&e))?) })
     }
 
     /// Returns the reason why the certificate `presented` is not trusted, or `None` if it is trusted.
@@ -182,19 +184,28 @@ impl Trusted {
         let rejected = webpki
             .verify_server_cert(presented, context.chain, context.name, context.ocsp, context.now)
             .err()?;
+        // WebPKI rejects a server that presents a CA certificate, even one that the system trusts. It does so
+        // after checking the validity period, but before checking the name.
+        let is_ca = matches!(rejected, rustls::Error::InvalidCertificate(CertificateError::Other(_)));
+        if is_ca && self.system.iter().any(|trusted| trusted[..] == presented[..]) {
+            let parsed = rustls::server::ParsedCertificate::try_from(presented);
+            let has_name = parsed.and_then(|parsed| verify_server_name(&parsed, context.name)).is_ok();
+            return (!has_name).then_some(WRONG_NAME);
+        }
         Some(match rejected {
             rustls::Error::InvalidCertificate(
                 CertificateError::Expired | CertificateError::ExpiredContext { .. },
             ) => "it has expired",
             rustls::Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            ) => "it was issued for a different name",
+            ) => WRONG_NAME,
             _ => UNKNOWN_ISSUER,
         })
     }
 }
 
 const UNKNOWN_ISSUER: &str = "it is not signed by a CA that this machine trusts";
+const WRONG_NAME: &str = "it was issued for a different name";
 
 /// The inputs to certificate verification, other than the certificate itself.
 struct VerifyContext<'a> {
@@ -216,7 +227,7 @@ impl Verifier {
     /// Creates a verifier that rejects every certificate. This avoids loading the system's certificates for a
     /// client that only uses plain HTTP.
     pub fn trusting_nothing() -> Arc<Self> {
-        Self::trusting(Trusted { pinned: Vec::new(), webpki: None })
+        Self::trusting(Trusted { pinned: Vec::new(), system: Vec::new(), webpki: None })
     }
 
     fn trusting(trusted: Trusted) -> Arc<Self> {
