@@ -9,6 +9,7 @@ use super::memtable::{Memtable, Memtables};
 use crate::catalog::CatalogChange;
 use crate::kv::WriteBatch;
 use larder_core::{Error, ErrorKind, Result};
+use std::sync::atomic::Ordering;
 
 /// The space that a checkpoint needs beyond its entries, for filters, block offsets and the table list. The
 /// entries themselves take less space on disk than in the memtable.
@@ -56,8 +57,15 @@ impl Engine {
     /// updates the totals), or if it only removes names, which makes their content collectable.
     ///
     /// # Errors
-    /// `NoSpace` if too little space is left; any error from [`Engine::wait_for_memtable`].
+    /// `NoSpace` if too little space is left; `Unavailable` if the log is behind its backup; any error from
+    /// [`Engine::wait_for_memtable`].
     pub(crate) fn admit(&self, batch: &WriteBatch) -> Result<()> {
+        if !batch.changes.is_empty() && self.is_behind_backup.load(Ordering::Relaxed) {
+            return Err(Error::unavailable(
+                "the server accepts no changes, because its data is older than its backup",
+            )
+            .with_hint("the operator should run `larder backup status`"));
+        }
         self.wait_for_memtable()?;
         let removed = batch.edits.iter().filter(|(_, value)| value.is_none()).count();
         let is_removal = !batch.changes.is_empty()

@@ -51,6 +51,9 @@ pub(crate) struct Engine {
     pub leases: Leases,
     /// True if any chunk is quarantined or has been since the store was opened.
     pub has_quarantined: AtomicBool,
+    /// True if the backup has changes that this log lacks, for example because the data directory was rolled
+    /// back to a snapshot. Changes to files are then rejected, because they could never be backed up.
+    pub is_behind_backup: AtomicBool,
     pub reserve: Reserve,
     pub checkpointer: Mutex<CheckpointerState>,
     pub checkpointer_changed: Condvar,

@@ -127,6 +127,22 @@ impl LogStore {
         })
     }
 
+    /// Opens the store in `folder` without writing to it, so `folder` may be a snapshot or a failing disk.
+    ///
+    /// The index is rebuilt in the empty folder `scratch`. Changes go there too, and are meant to be thrown
+    /// away with it. Damaged and missing segments are skipped, and [`LogStore::check_complete`] reports them.
+    /// Offloaded data is not fetched.
+    ///
+    /// # Errors
+    /// Same as [`LogStore::open`], except for missing segments.
+    pub fn open_read_only(folder: &Path, scratch: &Path, deps: &LogDeps) -> Result<Arc<Self>> {
+        // Short segments keep the space reserved in `scratch` small.
+        let settings = LogSettings { segment_bytes: 4 << 20, reserve_bytes: 0, ..LogSettings::default() };
+        Self::open_with(Disk::overlay(folder.to_owned(), scratch.to_owned()), |disk| {
+            Ok((Arc::new(open_engine(disk.clone(), settings, deps, None)?), None))
+        })
+    }
+
     fn open_with(
         disk: Disk,
         open: impl FnOnce(&Disk) -> Result<(Arc<Engine>, Option<LogBackup>)>,
@@ -134,7 +150,8 @@ impl LogStore {
         let opened = disk.lock_root().and_then(|lock| Ok((lock, open(&disk)?)));
         // Add the directory's path only to errors from opening. Later errors are also sent to clients, which
         // must not see the path.
-        let (lock, (engine, backup)) = opened.map_err(|error| error.context(disk.root().display()))?;
+        let folder = disk.base().unwrap_or(disk.root());
+        let (lock, (engine, backup)) = opened.map_err(|error| error.context(folder.display()))?;
         let thread = {
             let engine = engine.clone();
             std::thread::Builder::new().name("larder-index".into()).spawn(move || engine.checkpoint_loop())

@@ -15,4 +15,5 @@ mod kill;
 mod missing;
 mod padding;
 mod power_cut;
+mod read_only;
 mod reopen;

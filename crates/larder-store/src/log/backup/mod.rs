@@ -274,10 +274,15 @@ impl LogBackup {
     }
 
     /// Deletes the objects that have been pending deletion for at least [`BackupSettings::retention_ns`], and
-    /// returns their number. Unless `force` is set, at most a tenth of the backup is deleted.
+    /// returns their number. Unless `force` is set, at most a tenth of the backup is deleted. With `force`,
+    /// this also works if the bucket is too full to accept uploads.
     pub fn delete_expired(&self, force: bool) -> Result<u64> {
-        self.flush()?;
-        self.uploader.lock().prune(force)
+        let prune = || self.flush().and_then(|()| self.uploader.lock().prune(force));
+        let pruned = prune();
+        if pruned.is_err() && force && self.uploader.lock().make_room()? {
+            return prune();
+        }
+        pruned
     }
 
     /// Offloads everything that can be offloaded. Returns the number of bytes freed.

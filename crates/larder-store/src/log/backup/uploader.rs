@@ -132,6 +132,15 @@ impl BackupContext {
         }
     }
 
+    /// Records that the backup has changes that the local log lacks, and returns the error that says so.
+    fn report_stale_directory(&self) -> Error {
+        self.engine.is_behind_backup.store(true, Ordering::Relaxed);
+        Error::conflict("the backup has changes that are missing from this data directory").with_hint(
+            "to get them back, save any newer files from here and restore into an empty folder with `larder \
+             up --restore-from`; to continue without them, run `larder backup stop` and start a new backup",
+        )
+    }
+
     fn trusted_time(&self) -> TrustedTime {
         let now = (self.backup.now)();
         self.trusted_clock.get().map_or(TrustedTime { earliest: now, latest: now }, |clock| clock())
@@ -180,6 +189,7 @@ impl BackupContext {
         self.remote
             .removable_before
             .store(self.remote.local().manifest.first_unfinished_segment(), Ordering::Release);
+        self.engine.is_behind_backup.store(false, Ordering::Relaxed);
         self.progress.lock().status.role = role;
     }
 
@@ -226,6 +236,7 @@ impl Uploader {
     /// Stops uploading, because the store has detached from its backup.
     pub(super) fn detach(&mut self) {
         self.context.remote.removable_before.store(u32::MAX, Ordering::Release);
+        self.context.engine.is_behind_backup.store(false, Ordering::Relaxed);
         *self.context.progress.lock() = Progress::default();
         self.context.progress.lock().status.role = BackupRole::Detached;
     }
@@ -390,7 +401,7 @@ impl Uploader {
             && end.position > own.end.position
             && context.end_mark(end.position)? != Some(end)
         {
-            return Err(stale_directory_error());
+            return Err(context.report_stale_directory());
         }
         self.adopt(if is_older { Some(own.clone()) } else { newest.manifest }, epoch)?;
         self.needs_full_manifest = true;
@@ -453,7 +464,7 @@ impl Uploader {
             ));
         }
         if !is_empty && context.end_mark(current.end.position)? != Some(current.end) {
-            return Err(stale_directory_error());
+            return Err(context.report_stale_directory());
         }
         if current.id() != local.manifest.id() {
             context
@@ -618,6 +629,28 @@ impl Uploader {
         self.upload_next(Urgency::WhenDue).map(|_| count)
     }
 
+    /// Deletes the expired pending deletions of the last stored manifest, without storing a new manifest
+    /// first. This makes room in a full bucket. The objects stay listed until the next round. Returns true if
+    /// anything had expired.
+    pub(super) fn make_room(&mut self) -> Result<bool> {
+        if self.context.role() != BackupRole::Primary {
+            return Ok(false);
+        }
+        let retention_ns = self.context.backup.settings.retention_ns;
+        let now = self.context.trusted_time().earliest;
+        let mut names = Vec::new();
+        for deletion in &self.context.remote.local().manifest.pending_deletions {
+            if now.0.saturating_sub(deletion.time.0) >= retention_ns {
+                names.extend(deletion.names());
+            }
+        }
+        for batch in names.chunks(PRUNE_BATCH_SIZE) {
+            self.check_own_marker().and_then(|()| self.check_not_fenced())?;
+            in_parallel(batch, |name| self.context.remote.objects.delete(name))?;
+        }
+        Ok(!names.is_empty())
+    }
+
     /// Stores a manifest in this epoch that references none of the expired objects, and selects the pending
     /// deletions for this round.
     fn begin_pruning(&mut self, force: bool) -> Result<()> {
@@ -718,11 +751,6 @@ pub(super) fn has_elapsed(since: Timestamp, ns: i64, now: Timestamp) -> bool {
 
 fn other_drive_error() -> Error {
     Error::conflict("the backup belongs to a different drive").with_hint("choose another prefix")
-}
-
-fn stale_directory_error() -> Error {
-    Error::conflict("the backup has changes that are missing from this data directory")
-        .with_hint("restore the drive into an empty folder with `larder up --restore-from`")
 }
 
 fn replaced_error(host: &str) -> Error {

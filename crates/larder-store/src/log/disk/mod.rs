@@ -20,6 +20,8 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub struct Disk {
     root: PathBuf,
+    /// A directory that supplies the files that `root` lacks, and is never written to.
+    base: Option<PathBuf>,
     trace: Option<Arc<IoTrace>>,
 }
 
@@ -41,7 +43,23 @@ fn unavailable_if_missing(error: Error) -> Error {
 impl Disk {
     /// Creates a handle for the data directory `root`.
     pub fn new(root: PathBuf, trace: Option<Arc<IoTrace>>) -> Self {
-        Self { root, trace }
+        Self { root, base: None, trace }
+    }
+
+    /// Creates a handle that reads the data directory `base`, and directs all writes to `scratch`. Files in
+    /// `base` can be shadowed, but not modified or removed.
+    pub(crate) fn overlay(base: PathBuf, scratch: PathBuf) -> Self {
+        Self { root: scratch, base: Some(base), trace: None }
+    }
+
+    /// Returns the directory that an overlay reads, or `None` if this is not an overlay.
+    pub(crate) fn base(&self) -> Option<&Path> {
+        self.base.as_deref()
+    }
+
+    /// Returns the path of `name` in the base, if this is an overlay that does not shadow `name`.
+    fn path_in_base(&self, name: &str) -> Option<PathBuf> {
+        self.base().filter(|_| !self.path(name).exists()).map(|base| base.join(name))
     }
 
     /// Returns the full path of `name`.
@@ -95,12 +113,18 @@ impl Disk {
     /// # Errors
     /// `NotFound` and other errors of open(2).
     pub(crate) fn open(&self, name: &str) -> Result<DiskFile> {
-        self.open_with(name, OFlags::RDWR).map_err(|e| self.io_error("open", name, e))
+        let opened = match self.path_in_base(name) {
+            Some(path) => {
+                File::open(&path).map(|file| DiskFile { file, name: name.to_owned(), path, trace: None })
+            }
+            None => self.open_with(name, OFlags::RDWR),
+        };
+        opened.map_err(|e| self.io_error("open", name, e))
     }
 
     /// Returns the content of the file `name`, or `None` if it does not exist.
     pub(crate) fn read(&self, name: &str) -> Result<Option<Vec<u8>>> {
-        match std::fs::read(self.path(name)) {
+        match std::fs::read(self.path_in_base(name).unwrap_or_else(|| self.path(name))) {
             Ok(bytes) => Ok(Some(bytes)),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(e) => Err(self.io_error("read", name, e)),
@@ -163,12 +187,20 @@ impl Disk {
         Ok(())
     }
 
-    /// Creates the data directory if there is none, and locks it for this process.
+    /// Creates the data directory if there is none, and locks it for this process. An overlay locks its base
+    /// instead, but only against writers.
     ///
     /// # Errors
     /// Same as [`Disk::lock`].
     pub(crate) fn lock_root(&self) -> Result<DataDirLock> {
         self.create_root()?;
+        if let Some(Ok(file)) = self.path_in_base("lock").map(File::open) {
+            return match fs::flock(&file, FlockOperation::NonBlockingLockShared) {
+                Err(Errno::WOULDBLOCK) => Err(Error::conflict("in use by another process")),
+                // Some read-only file systems have no locks, and nobody can write to those.
+                _ => Ok(DataDirLock(file)),
+            };
+        }
         self.lock("lock", &std::process::id().to_string())
     }
 

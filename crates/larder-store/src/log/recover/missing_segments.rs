@@ -13,22 +13,33 @@ use larder_core::{Error, Result};
 /// missing records, and a new index must not be built without them. If the index is usable, a missing segment
 /// in the middle of the log is tolerated, because everything else is still available.
 ///
+/// An overlay cannot harm the store, so it opens whatever is left. In that case, the problem is returned.
+///
 /// # Errors
 /// `Corrupt` if segments are missing; disk errors.
-pub(super) fn check(disk: &Disk, segments: &Segments, superblock: &Superblock, is_cache: bool) -> Result<()> {
+pub(super) fn check(
+    disk: &Disk,
+    segments: &Segments,
+    superblock: &Superblock,
+    is_cache: bool,
+) -> Result<Option<String>> {
+    let reject = |problem| match disk.base() {
+        Some(_) => Ok(Some(problem)),
+        None => Err(missing_segments_error(disk, problem, is_cache)),
+    };
     if let Some(end) = describe_early_end(segments, superblock)? {
         let log = segments::FOLDER;
         let checkpoint = superblock.checkpoint;
         let problem = format!("{log} {end}, but {} expects a log up to {checkpoint}", superblock::FILE_NAME);
-        return Err(missing_segments_error(disk, problem, is_cache));
+        return reject(problem);
     }
-    let Some(problem) = segments.describe_missing() else { return Ok(()) };
+    let Some(problem) = segments.describe_missing() else { return Ok(None) };
     let is_end_missing = segments.missing().last() > segments.numbers().last();
     if is_end_missing || superblock.index == IndexState::Lost {
-        return Err(missing_segments_error(disk, problem, is_cache));
+        return reject(problem);
     }
     tracing::error!(%problem, "segments missing; run `larder admin scrub`");
-    Ok(())
+    Ok(None)
 }
 
 /// If the log ends before the checkpoint, describes where it ends. This means that segments are missing,

@@ -67,7 +67,7 @@ pub(crate) fn recover(
     let segments = Arc::new(Segments::open(disk.clone(), format, superblock.has_segment_list, backup)?);
     let opened = usable_index(&disk, &settings, &mut superblock)?;
     let checkpoint = superblock.checkpoint;
-    missing_segments::check(&disk, &segments, &superblock, settings.is_cache)?;
+    let lost_segments = missing_segments::check(&disk, &segments, &superblock, settings.is_cache)?;
     let same_boot = !after_failed_sync(&segments, checkpoint)? && same_boot;
     let rebuilt = opened.is_none();
     let quarantined = opened.as_ref().is_some_and(|usable| usable.has_quarantined_chunks);
@@ -94,16 +94,23 @@ pub(crate) fn recover(
     let IndexBuilder { table, has_quarantined, .. } = builder;
     let tables = Memtables { active: table, ..Memtables::default() };
     log_outcome(&replayed, rebuilt, from);
-    let log_gaps = describe_missing_content(&replayed, &tables, &index)?;
+    let log_gaps = lost_segments.or(describe_missing_content(&replayed, &tables, &index)?);
     // A clean close covers only the writes before it. The flag may be stale, because startup cannot clear it
     // on a full disk.
     let closed_cleanly = superblock.closed_cleanly && !replayed.damaged && replayed.end <= checkpoint;
-    let end = truncate_lost_end(&segments, &replayed, same_boot || closed_cleanly, checkpoint)?;
+    let unsynced = if disk.base().is_some() {
+        // The segments of the base cannot be changed, so the log continues in a new one.
+        let end = LogPosition::first_in(segments.numbers().last().map_or(1, |last| last + 1));
+        end..end
+    } else {
+        from.min(checkpoint)
+            ..truncate_lost_end(&segments, &replayed, same_boot || closed_cleanly, checkpoint)?
+    };
     superblock.boot_id = boot_hash(&deps.boot_id);
     superblock.closed_cleanly = false;
     let version = write_superblock(&disk, &segments, &mut superblock, &replayed)?;
     segments.clear_failed_sync()?;
-    let appender = Appender::open(segments.clone(), settings.segment_bytes, from.min(checkpoint)..end)?;
+    let appender = Appender::open(segments.clone(), settings.segment_bytes, unsynced)?;
     let checkpoint = if rebuilt { LOG_START } else { checkpoint };
     let checkpointer = CheckpointerState { checkpoint, log_gaps, ..CheckpointerState::default() };
     Ok(Engine {
@@ -120,6 +127,7 @@ pub(crate) fn recover(
         version: AtomicU32::new(version as u32),
         leases: Leases::default(),
         has_quarantined: AtomicBool::new(has_quarantined),
+        is_behind_backup: AtomicBool::new(false),
         reserve,
         checkpointer: Mutex::new(checkpointer),
         checkpointer_changed: Condvar::new(),

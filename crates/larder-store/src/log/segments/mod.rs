@@ -470,9 +470,11 @@ pub(crate) fn name(number: u32) -> String {
 pub(crate) fn numbers(disk: &Disk) -> Result<BTreeSet<u32>> {
     let failed = |e| Error::io(format!("list {FOLDER}"), e);
     let mut numbers = BTreeSet::new();
-    for entry in std::fs::read_dir(disk.path(FOLDER)).map_err(failed)? {
-        let name = entry.map_err(failed)?.file_name();
-        numbers.extend(name.to_str().filter(|n| n.len() == 8).and_then(|n| n.parse::<u32>().ok()));
+    for root in disk.base().into_iter().chain([disk.root()]) {
+        for entry in std::fs::read_dir(root.join(FOLDER)).map_err(failed)? {
+            let name = entry.map_err(failed)?.file_name();
+            numbers.extend(name.to_str().filter(|n| n.len() == 8).and_then(|n| n.parse::<u32>().ok()));
+        }
     }
     Ok(numbers)
 }

@@ -6,7 +6,7 @@ use larder_core::{Error, ErrorKind, Timestamp};
 use larder_store::log::backup::{RestoreMode, has_backup};
 use larder_store::log::{LogSettings, LogStore};
 use larder_testkit::Random;
-use larder_testkit::objects::Faults;
+use larder_testkit::objects::{Faults, Method};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -138,6 +138,32 @@ fn daily_pruning_deletes_at_most_a_tenth_unless_forced() {
     assert!((before * 8 / 10..before).contains(&machine.objects.stored_bytes()));
     backup(&store).delete_expired(true).expect("the rest is deleted");
     assert!(machine.objects.stored_bytes() < before / 3);
+}
+
+#[test]
+fn full_bucket_can_be_pruned() {
+    let machine = Machine::without_retention();
+    let store = machine.open();
+    let mut drive = Files::new();
+    write_random_files(&store, &mut drive, 80, &mut Random::seeded());
+    flush(&store);
+    collect(&store);
+    machine.advance(2 * HOUR);
+    flush(&store);
+    drop(store);
+    let quota_bytes = machine.objects.stored_bytes();
+    let bucket = machine.objects.other_client();
+    machine.objects.set_hook(move |method, _| match method {
+        Method::Put if bucket.stored_bytes() >= quota_bytes => Err(Error::denied("the bucket is full")),
+        _ => Ok(()),
+    });
+    machine.advance(2 * DAY);
+    let store = machine.open();
+    assert!(backup(&store).delete_expired(false).is_err());
+    assert_eq!(machine.objects.stored_bytes(), quota_bytes);
+    backup(&store).delete_expired(true).expect("deleting makes room for the next manifest");
+    assert!(machine.objects.stored_bytes() < quota_bytes / 2);
+    assert_eq!(machine.backed_up_files(), drive);
 }
 
 #[test]

@@ -1,0 +1,62 @@
+//! Tests opening a store without writing to it.
+
+use super::fixture::{files, log_deps, log_deps_for_boot, noise, open, put, set, value};
+use larder_core::{ChunkId, ErrorKind};
+use larder_store::ChunkStore;
+use larder_store::log::LogStore;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use tempfile::TempDir;
+
+/// Returns a closed store with several segments, and the ids of its chunks.
+fn closed_store() -> (TempDir, Vec<ChunkId>) {
+    let folder = tempfile::tempdir().expect("the folder is created");
+    let store = open(folder.path());
+    let ids = (0..40).map(|seed| put(&store, &noise(seed, 100_000))).collect();
+    set(&store, "last", Some(b"value"));
+    store.close().expect("the store closes");
+    (folder, ids)
+}
+
+fn snapshot(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    files(folder).into_iter().map(|path| (path.clone(), fs::read(path).expect("the file is read"))).collect()
+}
+
+#[test]
+fn everything_is_readable_and_nothing_changes() {
+    let (folder, ids) = closed_store();
+    let before = snapshot(folder.path());
+    for deps in [log_deps(), log_deps_for_boot("another machine")] {
+        let scratch = tempfile::tempdir().expect("the folder is created");
+        let store = LogStore::open_read_only(folder.path(), scratch.path(), &deps).expect("the store opens");
+        store.check_complete().expect("nothing is missing");
+        assert!(ids.iter().all(|id| store.get(id).is_ok()));
+        assert_eq!(value(&store, "last").as_deref(), Some(&b"value"[..]));
+        set(&store, "last", None);
+        store.close().expect("the store closes");
+        assert!(snapshot(folder.path()) == before);
+    }
+}
+
+#[test]
+fn missing_segments_are_skipped_and_reported() {
+    for lost in ["00000001", "00000002", "00000004"] {
+        let (folder, ids) = closed_store();
+        fs::remove_file(folder.path().join("segments").join(lost)).expect("the segment exists");
+        let scratch = tempfile::tempdir().expect("the folder is created");
+        let store = LogStore::open_read_only(folder.path(), scratch.path(), &log_deps()).expect(lost);
+        assert_eq!(store.check_complete().expect_err(lost).kind(), ErrorKind::Corrupt);
+        let readable = ids.iter().filter(|id| store.get(id).is_ok()).count();
+        assert!((29..40).contains(&readable), "{readable} chunks without {lost}");
+    }
+}
+
+#[test]
+fn store_in_use_is_rejected() {
+    let (folder, _) = closed_store();
+    let _writer = open(folder.path());
+    let scratch = tempfile::tempdir().expect("the folder is created");
+    let opened = LogStore::open_read_only(folder.path(), scratch.path(), &log_deps());
+    assert_eq!(opened.err().map(|error| error.kind()), Some(ErrorKind::Conflict));
+}
