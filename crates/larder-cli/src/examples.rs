@@ -88,6 +88,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("Delete expired restore points now", "larder backup prune"),
     ("Resume backing up after a trial restore on another machine", "larder backup reclaim"),
     ("Stop backing up, without a confirmation prompt", "larder backup stop --yes"),
+    ("Get the files out of a snapshot", "larder export /tank/larder/.zfs/snapshot/monday ~/rescued"),
     ("Show how much is stored", "larder admin stats"),
     ("Verify the data without saturating the disk", "larder admin scrub --rate 50MiB/s"),
     ("Show what anna did in the last week", "larder admin audit --user anna --since 7d"),

@@ -11,7 +11,7 @@ pub const GROUPS: [(&str, &[&str]); 7] = [
     ("Recover files", &["versions", "deleted", "restore", "undo", "conflicts"]),
     ("Manage this device", &["pin", "unpin", "rules", "free", "fetch", "push", "pause", "resume", "limit"]),
     ("Manage users and sharing", &["user", "password", "project", "share", "invite", "access"]),
-    ("Back up", &["backup"]),
+    ("Back up", &["backup", "export"]),
     ("Advanced", &["admin"]),
 ];
 

@@ -50,6 +50,7 @@ use commands::completions::{CompletionsArgs, ManArgs};
 use commands::conflicts::ConflictsArgs;
 use commands::doctor::DoctorArgs;
 use commands::events::EventsArgs;
+use commands::export::ExportArgs;
 use commands::fetch::FetchArgs;
 use commands::free::FreeArgs;
 use commands::history::{DeletedArgs, RestoreArgs, VersionsArgs};
@@ -92,7 +93,7 @@ struct Cli {
 #[expect(clippy::large_enum_variant, reason = "a process has only one command")]
 enum Command {
     #[command(flatten)]
-    Household(EverydayCommand),
+    Everyday(EverydayCommand),
     /// Maintenance and diagnostic commands
     #[command(subcommand)]
     Admin(AdminCommand),
@@ -141,6 +142,7 @@ enum EverydayCommand {
     /// Manage the backup of the drive
     #[command(subcommand)]
     Backup(BackupCommand),
+    Export(ExportArgs),
 }
 
 /// Commands that are rarely needed.
@@ -225,7 +227,7 @@ fn report_parse_outcome(outcome: &clap::Error) -> ExitCode {
 impl Command {
     fn run(self, context: &CliContext) -> Result<ExitCode> {
         match self {
-            Command::Household(command) => command.run(context),
+            Command::Everyday(command) => command.run(context),
             Command::Admin(command) => command.run(context),
         }
     }
@@ -236,6 +238,7 @@ impl EverydayCommand {
         match self {
             EverydayCommand::Up(args) => args.run(context),
             EverydayCommand::Stop(args) => args.run(context),
+            EverydayCommand::Export(args) => args.run(context),
             EverydayCommand::Login(args) => args.run(context),
             EverydayCommand::Logout(args) => args.run(context),
             EverydayCommand::Mount(args) => args.run(context),

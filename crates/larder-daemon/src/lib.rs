@@ -18,6 +18,7 @@
 //! - [`remote`] is the device side: logins, and keeping a mirror in sync with its server.
 //! - [`backup`] sets up backups and restores from them, and [`cluster`] runs a server in a high-availability
 //!   cluster.
+//! - [`export`] writes the files of a data directory out as plain files.
 //! - [`process`], [`background`], [`signals`], [`ready`] and [`sd_notify`] integrate with the operating
 //!   system and systemd.
 //!
@@ -56,6 +57,7 @@ pub mod cluster;
 pub mod config;
 pub mod control;
 pub mod drive;
+pub mod export;
 pub mod health;
 pub mod http_server;
 mod maintenance;

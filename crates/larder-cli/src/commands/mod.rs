@@ -8,6 +8,7 @@ pub mod completions;
 pub mod conflicts;
 pub mod doctor;
 pub mod events;
+pub mod export;
 pub mod fetch;
 pub mod free;
 pub mod history;

@@ -80,6 +80,27 @@ impl OpenDrive {
         let cache_limit = project_url.is_some().then(|| cache_limit_bytes(&settings)).transpose()?;
         let log_settings = cache_limit.map_or_else(Default::default, evictor::log_settings);
         let store = open_store(&settings, log_settings)?;
+        Self::assemble(settings, store, project_url.zip(cache_limit))
+    }
+
+    /// Opens the drive described by `settings` without writing to its data directory. See
+    /// [`LogStore::open_read_only`], which also explains `scratch`.
+    pub(crate) fn open_read_only(settings: &StoreSettings, scratch: &Path) -> Result<Self> {
+        let store = LogStore::open_read_only(&settings.data, scratch, &log_deps(settings)?)?;
+        Self::assemble(
+            StoreSettings { data: scratch.to_owned(), backup: None, ..settings.clone() },
+            store,
+            None,
+        )
+    }
+
+    /// Builds the drive on top of `store`. A mirror passes the project that it mirrors, and the size limit of
+    /// its cache in bytes.
+    fn assemble(
+        settings: StoreSettings,
+        store: Arc<LogStore>,
+        mirror: Option<(ProjectUrl, u64)>,
+    ) -> Result<Self> {
         let clock = Clock::system();
         let catalog = Arc::new(KvCatalog::open(store.kv(), clock.now(), actor::ids())?);
         let projects = Arc::new(Projects::open(catalog.clone(), store.clone(), store.leases().clone())?);
@@ -88,7 +109,7 @@ impl OpenDrive {
         let drive_settings = DriveSettings {
             history_ns: settings.history_ns,
             chunk_cache_bytes: settings.cache_bytes,
-            data_dir: Some(data.clone()),
+            data_dir: Some(settings.data.clone()),
             local_name: actor::user_name,
             ..DriveSettings::default()
         };
@@ -99,7 +120,7 @@ impl OpenDrive {
             projects: projects.clone(),
             lock: Arc::default(),
         };
-        let (maintenance, sync, evictor) = match project_url.zip(cache_limit) {
+        let (maintenance, sync, evictor) = match mirror {
             None => (new_maintenance(&Drive::open(deps, drive_settings)?), None, None),
             Some((project_url, cache_limit)) => {
                 let capacity = Arc::new(Capacity::new(cache_limit));
