@@ -1,7 +1,10 @@
 //! Tests backups. `restore` covers losing the machine, `faults` covers bad settings and bucket or disk
 //! failures, `large` covers a drive that does not fit on its disk, and `directory` covers a second disk.
+//! `disasters` follows the guide's disaster table, and `export` covers getting files out without a server.
 
 mod directory;
+mod disasters;
+mod export;
 mod faults;
 mod large;
 mod restore;

@@ -106,7 +106,7 @@ fn backup_key_is_shown_once_and_restores_the_drive() {
 }
 
 #[test]
-fn server_works_while_the_bucket_is_unreachable() {
+pub(super) fn server_works_while_the_bucket_is_unreachable() {
     let bucket = Bucket::start();
     let url = bucket.url("home");
     let home = backup_env(&["--backup", &url, "--backup-interval", "1s"]);
@@ -138,7 +138,7 @@ fn server_works_while_the_bucket_is_unreachable() {
 }
 
 /// Corrupts the log: finds the given bytes in a segment, and inverts the first of them.
-fn damage(env: &TestEnv, needle: &[u8]) {
+pub(super) fn damage(env: &TestEnv, needle: &[u8]) {
     let segments = fs::read_dir(env.data_dir().join("segments")).expect("there are segments").flatten();
     let found = segments.map(|entry| entry.path()).find_map(|path| {
         let start = memchr::memmem::find(&fs::read(&path).ok()?, needle)?;
@@ -150,7 +150,7 @@ fn damage(env: &TestEnv, needle: &[u8]) {
 }
 
 #[test]
-fn disk_corruption_is_repaired_from_the_backup() {
+pub(super) fn disk_corruption_is_repaired_from_the_backup() {
     let (bucket, _) = bucket_in_memory();
     let home = backup_env(&["--backup", &bucket.url("home")]);
     let mut random = Random::seeded();
@@ -171,7 +171,7 @@ fn disk_corruption_is_repaired_from_the_backup() {
 }
 
 #[test]
-fn lost_objects_are_reported_and_do_not_trap_the_drive() {
+pub(super) fn lost_objects_are_reported_and_do_not_trap_the_drive() {
     let (bucket, objects) = bucket_in_memory();
     let url = bucket.url("home");
     let home = backup_env(&["--backup", &url, "--backup-local-size", "64MiB"]);

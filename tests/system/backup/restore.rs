@@ -11,7 +11,7 @@ use larder_testkit::bucket::Bucket;
 use serde_json::json;
 
 #[test]
-fn restore_keeps_users_links_and_devices() {
+pub(super) fn restore_keeps_users_links_and_devices() {
     if let Some(reason) = missing_requirement(true, &[]) {
         return skip(&reason);
     }
@@ -81,7 +81,7 @@ fn a_restored_server_has_the_same_certificate() {
 }
 
 #[test]
-fn point_in_time_view_does_not_modify_the_backup() {
+pub(super) fn point_in_time_view_does_not_modify_the_backup() {
     let (bucket, objects) = bucket_in_memory();
     let url = bucket.url("home");
     let home = backup_env(&["--backup", &url, "--backup-interval", "1d"]);
@@ -134,7 +134,7 @@ fn point_in_time_view_does_not_modify_the_backup() {
 }
 
 #[test]
-fn replaced_primary_stops_backing_up_and_warns() {
+pub(super) fn replaced_primary_stops_backing_up_and_warns() {
     let (bucket, _) = bucket_in_memory();
     let url = bucket.url("home");
     let former_env = backup_env(&["--backup", &url, "--backup-interval", "1s"]);
@@ -156,6 +156,7 @@ fn replaced_primary_stops_backing_up_and_warns() {
         assert!(output.code() == 1 && output.stdout.contains("has taken over this drive"), "{output}");
     }
     assert_ne!(former_env.run(&["backup", "run"], TIMEOUT_SECS).code(), 0);
+    assert_eq!(get(&mut old.client(), "old"), b"only here");
     new.stop();
     old.stop();
 
