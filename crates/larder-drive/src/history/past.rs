@@ -60,7 +60,8 @@ impl History<'_> {
     }
 
     /// Returns a page of a folder's entries as of `time`, with their content at that time. The page covers
-    /// the next `limit` current or former names after `after`, so it may contain fewer entries.
+    /// the next `limit` current or former names after `after`, but at most 1,024, so it may contain fewer
+    /// entries.
     ///
     /// # Errors
     /// Catalog errors.
@@ -72,10 +73,13 @@ impl History<'_> {
         limit: usize,
     ) -> Result<PastPage> {
         let mut entries = Vec::new();
+        let limit = limit.min(PAGE_SIZE);
         let present = paginate(|last: Option<&DirEntry>| {
-            self.catalog().list(folder, last.map(|last| &last.name).or(after), PAGE_SIZE.min(limit + 1))
+            self.catalog().list(folder, last.map(|last| &last.name).or(after), limit + 1)
         });
         let mut present = present.map(|entry| entry.map(|entry| entry.name)).peekable();
+        // Read the present names first. A name that is removed meanwhile is then in both lists, not in none.
+        present.peek();
         let mut former = self.catalog().next_removed_name(folder, after)?;
         let mut last = after.cloned();
         for _ in 0..limit {

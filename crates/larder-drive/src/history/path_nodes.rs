@@ -117,6 +117,12 @@ impl History<'_> {
         name: &Name,
         time: Timestamp,
     ) -> Result<Vec<NodeAtPath>> {
+        // Look up the current node first. If it loses the name meanwhile, it is then found twice, not never.
+        let current = match self.tree.lookup(folder, name) {
+            Ok(node) => Some(NodeAtPath::unbounded(node.id)),
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => None,
+            Err(error) => return Err(error),
+        };
         let location = (folder, name.clone());
         let lost = |node, until| NodeAtPath { until: Some(until), ..NodeAtPath::unbounded(node) };
         let deleted = paginate(|last| self.catalog().deletions_at(&location, last, PAGE_SIZE));
@@ -127,11 +133,7 @@ impl History<'_> {
         let moved = moved.map(|former| former.map(|former| lost(former.node, former.moved_at)));
         let mut found = Vec::from(nearest(deleted, time)?);
         found.extend(nearest(moved, time)?);
-        match self.tree.lookup(folder, name) {
-            Ok(node) => found.push(NodeAtPath::unbounded(node.id)),
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
-            Err(error) => return Err(error),
-        }
+        found.extend(current);
         self.fill_start_times(&location, &mut found)?;
         Ok(found)
     }
