@@ -1,10 +1,8 @@
 //! Parses and formats points in time.
 
-use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
 use larder_core::{Error, Result, Timestamp};
-
-const UNITS: [(&str, i64); 5] = [("s", 1), ("m", 60), ("h", 3600), ("d", 86_400), ("w", 604_800)];
+use larder_policy::point_in_time::{self, duration_ns, parse_absolute};
 
 /// Formats `at` as an RFC 3339 time in UTC, with second precision.
 pub fn rfc3339(at: Timestamp) -> String {
@@ -27,22 +25,12 @@ pub fn to_local(text: &str) -> String {
     }
 }
 
-/// Parses a point in time, in one of these forms:
-///
-/// - An RFC 3339 time, such as `2026-11-20T18:00:00Z`.
-/// - A local time or date, such as `2026-11-20 18:00` or `2026-11-20`.
-/// - A duration before `now`, such as `90m`, `2h` or `3d`.
-/// - A local time of day, such as `14:00`, which means its most recent occurrence.
+/// Parses a point in time with [`point_in_time::parse`], in the local time zone.
 ///
 /// # Errors
 /// `Invalid`, with examples of valid times.
 pub fn parse(text: &str, now: Timestamp) -> Result<Timestamp> {
-    let ago = duration_ns(text).map(|ago| Timestamp(now.0.saturating_sub(ago)));
-    ago.or_else(|| parse_absolute(text)).or_else(|| parse_time_of_day(text, now)).ok_or_else(|| {
-        Error::invalid(format!(
-            "invalid time {text:?}: expected 2026-11-20T18:00:00Z, \"2026-11-20 18:00\", 14:00 or 2h (ago)"
-        ))
-    })
+    point_in_time::parse(text, now, &TimeZone::system())
 }
 
 /// Parses an expiry time. Accepts the same absolute times as [`parse`], but a duration such as `90d` means
@@ -52,38 +40,9 @@ pub fn parse(text: &str, now: Timestamp) -> Result<Timestamp> {
 /// `Invalid`, with examples of valid times.
 pub fn parse_expiry(text: &str, now: Timestamp) -> Result<Timestamp> {
     let later = duration_ns(text).map(|duration| Timestamp(now.0.saturating_add(duration)));
-    later.or_else(|| parse_absolute(text)).ok_or_else(|| {
+    later.or_else(|| parse_absolute(text, &TimeZone::system())).ok_or_else(|| {
         Error::invalid(format!("invalid time {text:?}: expected 2027-11-20, \"2027-11-20 18:00\" or 90d"))
     })
-}
-
-/// Parses a duration such as `2h` into nanoseconds. Returns `None` for any other text.
-pub fn duration_ns(text: &str) -> Option<i64> {
-    UNITS.iter().find_map(|(unit, seconds)| {
-        let count: i64 = text.trim().strip_suffix(unit)?.parse().ok()?;
-        (count >= 0).then(|| count.saturating_mul(*seconds).saturating_mul(1_000_000_000))
-    })
-}
-
-/// Parses an absolute time. Returns `None` for any other text.
-fn parse_absolute(text: &str) -> Option<Timestamp> {
-    let text = text.trim();
-    let at = match text.parse::<jiff::Timestamp>() {
-        Ok(at) => at,
-        Err(_) => text.parse::<DateTime>().ok()?.to_zoned_datetime(TimeZone::system()).ok()?.timestamp(),
-    };
-    i64::try_from(at.as_nanosecond()).ok().map(Timestamp)
-}
-
-/// Returns the most recent occurrence of the local time of day `text`, or `None` if `text` is not a time of
-/// day.
-fn parse_time_of_day(text: &str, now: Timestamp) -> Option<Timestamp> {
-    let time: Time = text.trim().parse().ok()?;
-    let now = jiff::Timestamp::from_nanosecond(now.0.into()).ok()?.to_zoned_datetime(TimeZone::system());
-    let today = now.date().to_datetime(time).to_zoned_datetime(TimeZone::system()).ok()?;
-    let most_recent =
-        if today <= now { today } else { today.yesterday().ok()?.with().time(time).build().ok()? };
-    i64::try_from(most_recent.timestamp().as_nanosecond()).ok().map(Timestamp)
 }
 
 #[cfg(test)]
@@ -103,7 +62,7 @@ mod tests {
         for time in ["00:00", "14:00", "23:59:59"] {
             assert!((now.secs() - day..=now.secs()).contains(&read(time)), "{time} is within the last day");
         }
-        for bad in ["", "25:00", "yesterday", "-2h", "2026-13-01"] {
+        for bad in ["", "25:00", "last week", "-2h", "2026-13-01"] {
             assert!(parse(bad, now).is_err(), "{bad}");
         }
         assert_eq!(rfc3339(Timestamp::new(1_795_197_600, 5)), "2026-11-20T18:00:00Z");

@@ -36,6 +36,7 @@ pub mod known_time;
 pub mod network_mode;
 pub mod peers;
 pub mod plan;
+pub mod point_in_time;
 pub mod prefetch;
 pub mod push;
 pub mod rate;

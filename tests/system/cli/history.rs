@@ -43,7 +43,7 @@ fn restores_versions_and_deleted_files() {
 
     let missing = env.run(&["restore", "/nothing"], 60);
     assert_eq!(missing.code(), 1, "{missing}");
-    let bad = env.run(&["restore", "/note.txt", "--at", "yesterday"], 60);
+    let bad = env.run(&["restore", "/note.txt", "--at", "last week"], 60);
     assert_eq!(bad.code(), 2, "{bad}");
     assert!(bad.stderr.contains("2026-11-20T18:00:00Z"), "{bad}");
 }

@@ -6,10 +6,10 @@ use super::backup_record::{BackupTuning, Credentials};
 use super::key_file::{parse_key, read_key};
 use super::options::BackupOptions;
 use super::paths::expand_tilde;
-use crate::time::duration_ns;
 use larder_backends::s3::S3Url;
 use larder_core::{Error, Result, SECOND_NS};
 use larder_policy::parse_size;
+use larder_policy::point_in_time::duration_ns;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
