@@ -92,6 +92,11 @@ impl Horizon {
         PendingCommit { horizon: self, key }
     }
 
+    /// Returns true if a commit with a timestamp up to `time` is in progress.
+    pub(crate) fn has_pending_until(&self, time: Timestamp) -> bool {
+        self.0.lock().pending.first().is_some_and(|(oldest, _)| *oldest <= time)
+    }
+
     /// Returns the earlier of `limit` and the start of the oldest pin.
     pub(crate) fn cap(&self, limit: Timestamp) -> Timestamp {
         let state = self.0.lock();
@@ -121,6 +126,7 @@ mod tests {
         let end = Timestamp(10);
         let slow = horizon.begin(|| Timestamp(3));
         assert_eq!((slow.at(), horizon.cap(end)), (Timestamp(3), end));
+        assert!(horizon.has_pending_until(Timestamp(3)) && !horizon.has_pending_until(Timestamp(2)));
         let hold = horizon.pin(|| Timestamp(5));
         drop(slow);
         assert_eq!(horizon.cap(end), Timestamp(3), "the pin protects the replaced version");

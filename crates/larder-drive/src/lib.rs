@@ -89,6 +89,7 @@ pub use drive::upload::{
 pub use events::{CommitEvent, Subscribers, Subscription};
 pub use fetch::{ChunkSource, Fetcher, FileResidency, LocalState, PinOutcome};
 pub use files_in_use::{FilesInUse, WriteGuard};
+pub(crate) use history::PastViews;
 pub use history::{
     BulkRestore, ChangeFilter, DeletedEntry, DeletedPage, DeletionMatch, History, Moment, PastPage, Problem,
     Problems, RestorePoint, Restored, UndoAction, UndoReport, UndoneChange, VersionEntry,

@@ -69,6 +69,13 @@ impl Commits {
         Self { locks: self.locks.for_view(catalog.clone()), catalog, ..self.clone() }
     }
 
+    /// Returns the commit path of a view of the past, whose catalog rejects every commit. The view has its own
+    /// `locks`, and its subscribers hear nothing about the present.
+    pub(super) fn for_past(&self, catalog: Arc<dyn Catalog>, locks: Locks) -> Self {
+        let subscribers = Subscribers::default();
+        Self { catalog, locks, subscribers, pending_rollbacks: Arc::default(), ..self.clone() }
+    }
+
     pub(super) fn locks(&self) -> &Locks {
         &self.locks
     }
@@ -271,6 +278,11 @@ impl Commits {
     /// earlier.
     pub(crate) fn cap_at_oldest_reader(&self, time: Timestamp) -> Timestamp {
         self.horizon.cap(time)
+    }
+
+    /// Returns true if a commit with a timestamp up to `time` is in progress.
+    pub(crate) fn has_pending_until(&self, time: Timestamp) -> bool {
+        self.horizon.has_pending_until(time)
     }
 
     /// Acquires the large-copy lock of `actor`, waiting for that user's other copy to finish.

@@ -1,7 +1,7 @@
 //! Reports the local state of a file to tools, without using the network or reading the file's content.
 
 use crate::{Drive, LocalState};
-use larder_core::{Node, NodeId, Result};
+use larder_core::{Error, ErrorKind, Node, NodeId, Result};
 
 impl Drive {
     /// Returns true if this device's outbox contains changes to the node.
@@ -14,6 +14,9 @@ impl Drive {
     /// # Errors
     /// Errors from [`Outbox::check_writable`](larder_store::catalog::Outbox::check_writable).
     pub(crate) fn check_writable(&self) -> Result<()> {
+        if self.past_time().is_some() {
+            return Err(Error::new(ErrorKind::ReadOnly, "the past is read-only"));
+        }
         self.catalog().outbox().map_or(Ok(()), |outbox| outbox.check_writable())
     }
 

@@ -5,8 +5,10 @@
 //! for a full retention period.
 
 use super::shared_time::SharedTime;
-use crate::{Clock, Commits};
+use crate::{Clock, Commits, PastViews};
 use larder_core::{HOUR_NS, Result, Timestamp};
+use larder_store::catalog::RawTable;
+use larder_store::catalog::record_keys::settings::PURGED_BEFORE;
 use larder_store::{Catalog, Commit, Durability, Op};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -35,11 +37,12 @@ pub struct Retention {
     pub(super) commits: Commits,
     pub(super) known_time: Arc<SharedTime>,
     pub(super) history_ns: AtomicI64,
+    pub(super) views: PastViews,
 }
 
 impl Retention {
-    /// Drops history that is older than [`Retention::history_ns`] and that no reader uses. The next garbage
-    /// collection removes its chunks.
+    /// Drops history that is older than [`Retention::history_ns`] and that no reader or view of the past
+    /// uses. The next garbage collection removes its chunks.
     pub fn purge_history(&self) -> Result<Purged> {
         self.purge_history_older_than(self.history_ns())
     }
@@ -69,6 +72,7 @@ impl Retention {
         // An age of 0 purges all history, even if known time is behind the clock.
         let time = if age_ns == 0 { accepted_time.max(self.clock.now()) } else { accepted_time };
         let before = self.commits.cap_at_oldest_reader(Timestamp(time.0.saturating_sub(age_ns)));
+        let before = self.views.begin_purge(before);
         let interim_before = self.commits.cap_at_oldest_reader(time);
         let mut count = 0;
         loop {
@@ -77,9 +81,49 @@ impl Retention {
             // 0.
             match self.commit_purge(accepted_time, ops)? {
                 0 => return Ok(Purged { count, clock_ahead, postponed_until: None }),
-                purged => count += purged,
+                purged => {
+                    if count == 0 {
+                        self.record_cutoff(accepted_time, before)?;
+                    }
+                    count += purged;
+                }
             }
         }
+    }
+
+    /// Records that history before `cutoff` is gone, which matters if the retention period is extended later.
+    fn record_cutoff(&self, at: Timestamp, cutoff: Timestamp) -> Result<()> {
+        // Only a server opens views of the past.
+        if self.commits.has_outbox() || self.recorded_cutoff()? >= cutoff {
+            return Ok(());
+        }
+        let value = Some(cutoff.0.to_be_bytes().to_vec());
+        let op = Op::SetRecord { table: RawTable::Settings, key: PURGED_BEFORE.to_vec(), value };
+        match self.commit_purge(at, vec![op]) {
+            // A full disk must not stop the purge, which frees space. The next purge records a later cutoff.
+            Err(error) if error.kind().is_full() => Ok(()),
+            result => result.map(drop),
+        }
+    }
+
+    fn recorded_cutoff(&self) -> Result<Timestamp> {
+        let bytes = self.catalog.record(RawTable::Settings, PURGED_BEFORE)?;
+        Ok(Timestamp(bytes.and_then(|bytes| bytes.try_into().ok()).map_or(i64::MIN, i64::from_be_bytes)))
+    }
+
+    /// Returns the time before which history has expired under the current retention period.
+    pub(crate) fn expired_before(&self) -> Timestamp {
+        Timestamp(self.accepted_now().0.saturating_sub(self.history_ns()))
+    }
+
+    /// Returns the time since which the history is complete.
+    pub(crate) fn history_start(&self) -> Result<Timestamp> {
+        Ok(self.expired_before().max(self.recorded_cutoff()?))
+    }
+
+    /// Returns the open views of the past.
+    pub(crate) fn views(&self) -> &PastViews {
+        &self.views
     }
 
     /// Trusts the clock, however far it is from known time. Call this only at the request of a user who has

@@ -3,7 +3,8 @@
 //!
 //! State has three scopes. `ServerState` is shared by all projects of a server. `ProjectState` is shared by
 //! all views of a project, where a view is the drive filtered by a device's rules. Each view has its own
-//! instances of only those services that read or change names.
+//! instances of only those services that read or change names. A view of the past counts as a project of its
+//! own, which shares only the content.
 
 use super::commits::CommitDeps;
 use super::file_counter::FileCounter;
@@ -16,8 +17,8 @@ use crate::components::jitter;
 use crate::names::SearchMemory;
 use crate::{
     Actor, Clock, Commits, Contents, DriveDeps, DriveSettings, Favorites, Fetcher, FilesInUse,
-    FilteredCatalog, Hashes, HostedContents, KeyedLocks, Listing, Locks, Placements, Quota, Retention,
-    RulesUpdate, Search, SharedQuota, Subscribers, Tree, UnsavedFiles,
+    FilteredCatalog, Hashes, HostedContents, KeyedLocks, Listing, Locks, PastViews, Placements, Quota,
+    Retention, RulesUpdate, Search, SharedQuota, Subscribers, Tree, UnsavedFiles,
 };
 use larder_core::{DrivePath, Name, Node, NodeId, Result, Timestamp};
 use larder_store::{Catalog, ChunkStore, Committed, Durability, Expect, Op};
@@ -69,6 +70,8 @@ struct ProjectState {
     contents: Contents,
     hashes: Hashes,
     retention: Retention,
+    /// For a view of the past: the drive of the present, and the time that the view shows.
+    past: Option<(Arc<Drive>, Timestamp)>,
 }
 
 /// Whether a drive runs on a server or on a device.
@@ -185,7 +188,14 @@ impl Drive {
         let hashes = Hashes::new(deps.clone(), hosted.clone(), background_hasher);
         let contents = Contents { chunks, caches, tree: tree.clone(), server_fetcher, hosted };
         let history_ns = settings.history_ns.into();
-        let retention = Retention { catalog, clock, commits: commits.clone(), known_time, history_ns };
+        let retention = Retention {
+            catalog,
+            clock,
+            commits: commits.clone(),
+            known_time,
+            history_ns,
+            views: PastViews::default(),
+        };
         let unsaved = UnsavedFiles::default();
         let project = ProjectState {
             deps,
@@ -197,6 +207,7 @@ impl Drive {
             contents,
             hashes,
             retention,
+            past: None,
         };
         Ok(Arc::new(Self { project: Arc::new(project), tree, commits, listing, search }))
     }
@@ -240,6 +251,55 @@ impl Drive {
             search: self.search.for_view(tree.clone()),
             tree,
         })
+    }
+
+    /// Returns a drive that serves `catalog`, which shows this project as of `time`. See [`Drive::at`].
+    pub(crate) fn past_view(self: &Arc<Self>, catalog: Arc<dyn Catalog>, time: Timestamp) -> Arc<Self> {
+        let ProjectState { settings, server, quota, contents, .. } = &*self.project;
+        let deps = DriveDeps { catalog: catalog.clone(), ..self.project.deps.clone() };
+        let tree = Tree::new(catalog.clone(), None);
+        let files_in_use = Arc::<FilesInUse>::default();
+        let commits = self.commits.for_past(catalog.clone(), Locks::new(deps.clone(), files_in_use.clone()));
+        let listing = Listing::new(tree.clone(), Some(catalog.clone()), server.folder_indexes.clone());
+        let search = Search::new(tree.clone(), server.search_memory.clone());
+        let hosted = contents.hosted.clone();
+        let project = ProjectState {
+            // A hash belongs to its content, so the view computes and stores hashes in the present.
+            hashes: Hashes::new(self.project.deps.clone(), hosted.clone(), server.background_hasher.clone()),
+            contents: Contents {
+                chunks: deps.chunks.clone(),
+                caches: server.caches.clone(),
+                tree: tree.clone(),
+                server_fetcher: None,
+                hosted,
+            },
+            retention: Retention {
+                catalog,
+                clock: deps.clock.clone(),
+                commits: commits.clone(),
+                known_time: server.known_time.clone(),
+                history_ns: self.retention().history_ns().into(),
+                views: PastViews::default(),
+            },
+            deps,
+            settings: settings.clone(),
+            server: server.clone(),
+            files_in_use,
+            unsaved: UnsavedFiles::default(),
+            quota: quota.clone(),
+            past: Some((self.clone(), time)),
+        };
+        Arc::new(Self { project: Arc::new(project), tree, commits, listing, search })
+    }
+
+    /// Returns the time that this drive shows, if it is a view of the past.
+    pub fn past_time(&self) -> Option<Timestamp> {
+        self.project.past.as_ref().map(|(_, time)| *time)
+    }
+
+    /// Returns the drive whose past this view shows, or this drive if it is not a view of the past.
+    pub fn present(self: &Arc<Self>) -> &Arc<Self> {
+        self.project.past.as_ref().map_or(self, |(present, _)| present)
     }
 
     /// Returns true if `other` is a drive of the same project, perhaps filtered by rules.

@@ -9,6 +9,7 @@
 //!   returns a folder's contents to an earlier time. All three commit through `batches`.
 //! - `filter` searches deletions across the project, and `bulk` restores them in bulk.
 //! - `undo` takes back the changes of one user or device.
+//! - `view` opens an earlier time as a read-only drive.
 //!
 //! The catalog records history with every commit, and the drive's purge removes it when it expires. Restoring
 //! never loses data, because whatever a restore replaces stays in the history.
@@ -27,6 +28,7 @@ mod rollback;
 mod states;
 mod tree;
 mod undo;
+mod view;
 
 pub use bulk::BulkRestore;
 pub use deleted::{DeletedEntry, DeletedPage};
@@ -36,6 +38,7 @@ pub use problems::{Problem, Problems};
 pub use restore::Restored;
 pub use states::RestorePoint;
 pub use undo::{UndoAction, UndoReport, UndoneChange};
+pub(crate) use view::PastViews;
 
 use crate::{Actor, Commits, Drive, Retention, Tree};
 use larder_core::{DrivePath, Error, Name, Node, NodeId, Result, Timestamp, stop};
@@ -67,12 +70,19 @@ pub struct History<'a> {
     tree: &'a Tree,
     commits: &'a Commits,
     retention: &'a Retention,
+    /// A time since which the history is known to be complete, because an open view protects it.
+    complete_since: Option<Timestamp>,
 }
 
 impl Drive {
     /// Returns the drive's history of earlier versions and deleted nodes.
     pub fn history(&self) -> History<'_> {
-        History { tree: self.tree(), commits: self.commits(), retention: self.retention() }
+        History {
+            tree: self.tree(),
+            commits: self.commits(),
+            retention: self.retention(),
+            complete_since: None,
+        }
     }
 }
 
@@ -277,6 +287,6 @@ impl<'a> History<'a> {
 
     /// Returns the time before which history may have expired.
     fn start(&self) -> Timestamp {
-        Timestamp(self.retention.accepted_now().0.saturating_sub(self.retention.history_ns()))
+        self.complete_since.unwrap_or_else(|| self.retention.expired_before())
     }
 }

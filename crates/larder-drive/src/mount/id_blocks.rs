@@ -99,7 +99,9 @@ impl IdBlocks {
     }
 
     fn store(&self, blocks: &[u64]) -> Result<()> {
-        let Some(drive) = self.drive.upgrade() else { return Ok(()) };
+        let Some(drive) = self.drive.upgrade().filter(|drive| drive.past_time().is_none()) else {
+            return Ok(());
+        };
         let value = Some(blocks.iter().flat_map(|block| block.to_be_bytes()).collect());
         let ops = vec![Op::SetRecord { table: RawTable::Settings, key: INODE_BLOCKS.to_vec(), value }];
         let actor = Actor::new(Frontend::Mount, 0, 0, "");

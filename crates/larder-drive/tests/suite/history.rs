@@ -11,6 +11,7 @@ mod point_in_time;
 mod properties;
 mod purged;
 mod undo;
+mod view;
 
 use larder_core::{DrivePath, Error, ErrorKind, Name, NodeId, OpId, Result, Timestamp};
 use larder_drive::{

@@ -12,6 +12,8 @@ pub mod settings {
     /// of the allowance for clock jumps has been used during this boot, followed by the boot id. The numbers
     /// are 8 bytes each, encoded as in `KNOWN_TIME`.
     pub const KNOWN_UPTIME: &[u8] = b"known-uptime";
+    /// The latest cutoff of a purge that removed history, in nanoseconds, as 8 big-endian bytes.
+    pub const PURGED_BEFORE: &[u8] = b"purged-before";
     /// The epochs of the change feed, in JSON.
     pub const EPOCHS: &[u8] = b"epochs";
     /// The number of the last node id range that was granted to a device in ascending order, in decimal.

@@ -1,10 +1,11 @@
 //! A model test of the history. Two users make random changes to a few overlapping paths, and restore and undo
 //! in between. Three properties must hold:
 //!
-//! 1. No later operation changes the view of an earlier time.
+//! 1. No later operation changes the view of an earlier time, whether it is listed or opened as a drive.
 //! 2. After a restore to a time, every path of that time has its content, or is reported.
 //! 3. An undo keeps the other user's work, and is exact if nobody else has changed anything since.
 
+use super::view::check_view;
 use super::{Fixture, path};
 use larder_core::{NodeId, Timestamp};
 use larder_drive::{ChangeFilter, Destination, RestorePoint, UndoReport};
@@ -54,12 +55,20 @@ impl Model {
         let mut model = Self { f: Fixture::new(), random: Random::new(seed), seed, steps: Vec::new() };
         model.record("ann", "start".to_owned());
         let mut user = USERS[0];
+        let mut open_view = None;
         while model.steps.len() < STEPS {
             if model.random.one_in(4) {
                 user = *model.random.choose(&USERS);
             }
             model.f.as_user(user, "laptop");
             model.f.advance_secs(1);
+            if open_view.is_none() && model.steps.len() > STEPS / 3 {
+                // This view stays open, so that it has to follow the later changes.
+                let step = &model.steps[STEPS / 3];
+                let view = model.f.drive.at(step.time).expect("the view opens");
+                check_view(&view, &step.tree, &step.nodes);
+                open_view = Some(view);
+            }
             match model.random.below(16) {
                 0 => model.restore(user),
                 1 | 2 => model.undo(),
@@ -70,8 +79,13 @@ impl Model {
                 }
             }
         }
-        for (number, step) in model.steps.iter().enumerate() {
+        model.f.advance_secs(1);
+        // Go backward, so that the later views rely on what the open view has learned from the change feed.
+        for (number, step) in model.steps.iter().enumerate().rev() {
             assert_eq!(model.f.tree_at(step.time), step.tree, "the view after step {number} has changed");
+            if number % 5 == 0 {
+                check_view(&model.f.drive.at(step.time).expect("the view opens"), &step.tree, &step.nodes);
+            }
         }
     }
 
