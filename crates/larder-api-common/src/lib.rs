@@ -220,7 +220,8 @@ impl Api {
         let account_check =
             AccountCheck::new(move || services.access().still_permits(&checked_caller, number, action));
         let queue = self.0.pool.queue(&caller.user).with_account_check(account_check);
-        ProjectAccess { api: self.clone(), number, drive: state.drive.clone(), role, queue, state }
+        let drive = if handle.drive.past_time().is_some() { &handle.drive } else { &state.drive };
+        ProjectAccess { api: self.clone(), number, drive: drive.clone(), role, queue, state }
     }
 }
 

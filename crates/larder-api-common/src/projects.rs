@@ -21,11 +21,12 @@ const MAX_CACHED_PROJECTS: usize = 10_000;
 const INIT_LOCK_STRIPES: usize = 16;
 
 impl Api {
-    /// Authorizes `caller` for a project and opens it, like [`larder_services::Access::open_project`]. If the
-    /// drive is not open yet, waits while it is opened on the user's queue.
+    /// Authorizes `caller` for a project and opens it, like
+    /// [`larder_services::Access::open_project_or_past`]. If the drive is not open yet, waits while it is opened
+    /// on the user's queue.
     ///
     /// # Errors
-    /// `NotFound` and `Denied` as for [`larder_services::Access::open_project`], and store errors.
+    /// Errors from [`larder_services::Access::open_project_or_past`].
     pub async fn enter(
         &self,
         caller: &Caller,
@@ -41,7 +42,7 @@ impl Api {
         let caller = caller.clone();
         let project = project.to_owned();
         // Boxed, so that it does not enlarge the futures of other requests.
-        Box::pin(queue.call(move || services.access().open_project(&caller, &project, action))).await
+        Box::pin(queue.call(move || services.access().open_project_or_past(&caller, &project, action))).await
     }
 
     /// Runs a blocking call on the per-user queue of `caller`.
@@ -95,7 +96,7 @@ impl Api {
     }
 }
 
-/// Per-project state shared by all requests.
+/// Per-project state shared by all requests, including those for views of the past.
 pub(crate) struct ProjectState {
     pub(crate) drive: Arc<Drive>,
     pub(crate) notifications: CommitNotifier,
@@ -159,7 +160,7 @@ impl ProjectStates {
         }
         let cached = self.others.read().get(&handle.number).cloned();
         // A project that was deleted and restored may have a new drive.
-        cached.filter(|state| Arc::ptr_eq(&state.drive, &handle.drive))
+        cached.filter(|state| Arc::ptr_eq(&state.drive, handle.drive.present()))
     }
 
     /// Returns a project's state, initializing it on the first request.
@@ -171,7 +172,7 @@ impl ProjectStates {
         if let Some(state) = self.find(handle) {
             return Ok(state);
         }
-        let state = ProjectState::init(&handle.drive, &self.shared)?;
+        let state = ProjectState::init(handle.drive.present(), &self.shared)?;
         let mut others = self.others.write();
         if others.len() >= MAX_CACHED_PROJECTS {
             others.clear();

@@ -108,7 +108,7 @@ impl DavCall {
     /// Fails with 403 if the user has read-only access, or if the request would modify the list of projects.
     pub(crate) fn check_writable(&self) -> Result<(), Failure> {
         match (self.role(), &self.url) {
-            (Role::Viewer, _) => Err(read_only_error()),
+            (Role::Viewer, _) => Err(read_only_error(&self.service.drive)),
             (_, ParsedUrl::ServerRoot | ParsedUrl::ProjectList) => {
                 Err(Failure::new(StatusCode::FORBIDDEN, "projects cannot be created over WebDAV"))
             }
@@ -189,9 +189,11 @@ impl DavCall {
     }
 }
 
-/// Returns the error for a write by a read-only user.
-pub(crate) fn read_only_error() -> Failure {
-    Failure::new(StatusCode::FORBIDDEN, "this user has read-only access")
+/// Returns the error for a write to `drive` by a user who may only read it.
+pub(crate) fn read_only_error(drive: &larder_drive::Drive) -> Failure {
+    let message =
+        if drive.past_time().is_some() { "the past is read-only" } else { "this user has read-only access" };
+    Failure::new(StatusCode::FORBIDDEN, message)
 }
 
 /// Returns true if both authorities refer to the same server. The scheme is ignored, because a proxy may have

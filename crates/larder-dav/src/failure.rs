@@ -31,7 +31,7 @@ pub(crate) struct Failure {
     is_expected: bool,
 }
 
-/// A response extension that explains a 503 status.
+/// A response extension that explains an error status, such as 503.
 #[derive(Clone, Debug)]
 pub struct Reason(pub String);
 

@@ -94,8 +94,10 @@ impl DavProjects {
         };
         let drive = self.visible_drive(&caller, &source)?;
         let is_unfiltered_home = source.number == ProjectNumber::HOME && Arc::ptr_eq(&drive, &source.drive);
-        let is_cross_project =
-            destination.as_ref().is_some_and(|(_, destination)| destination.number != source.number);
+        // The past counts as another project, so that files can be copied from it to the present.
+        let is_cross_project = destination.as_ref().is_some_and(|(_, destination)| {
+            destination.number != source.number || destination.drive.past_time() != source.drive.past_time()
+        });
         // A copy to another project only reads its source.
         let source_action = action(source.role, changes_source || (is_change && !is_cross_project));
         let source_number = source.number;

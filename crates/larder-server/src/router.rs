@@ -495,6 +495,11 @@ impl HttpService {
         if error.kind() == ErrorKind::NotFound {
             return (StatusCode::NOT_FOUND, format!("{}\n", error.message())).into_response();
         }
+        // The request names a time that cannot be shown, such as `home@1999-01-01`.
+        if error.kind() == ErrorKind::Invalid {
+            let reason = axum::Extension(larder_dav::Reason(error.message().to_owned()));
+            return (StatusCode::BAD_REQUEST, reason, format!("{}\n", error.message())).into_response();
+        }
         tracing::error!(%address, %error, "permission check failed");
         self.reject(&Rejection::Busy, address)
     }

@@ -97,6 +97,7 @@ pub use uploads::{
     Uploads,
 };
 
+use jiff::tz::TimeZone;
 use larder_core::{DAY_NS, Error, ErrorKind, ProjectNumber, Result};
 use larder_drive::{Clock, Drive, retry_on_conflict};
 use larder_store::ProjectStore;
@@ -130,6 +131,8 @@ pub struct ServicesSettings {
     pub public_url: String,
     /// The display name of the OpenID provider, if one is configured.
     pub oidc_provider_name: Option<String>,
+    /// The time zone of local times in names such as `home@yesterday`.
+    pub time_zone: TimeZone,
 }
 
 impl Default for ServicesSettings {
@@ -140,6 +143,7 @@ impl Default for ServicesSettings {
             uploads,
             public_url: String::new(),
             oidc_provider_name: None,
+            time_zone: TimeZone::UTC,
         }
     }
 }
@@ -158,15 +162,16 @@ struct SharedDeps {
 }
 
 impl SharedDeps {
-    fn new(deps: ServicesDeps, audit_retention_ns: i64) -> Result<Self> {
+    fn new(deps: ServicesDeps, settings: &ServicesSettings) -> Result<Self> {
         let catalog = deps.store.catalog(ProjectNumber::HOME, deps.clock.now())?;
-        let records = Records::new(catalog, &deps, audit_retention_ns);
+        let records = Records::new(catalog, &deps, settings.audit_retention_ns);
         format::initialize(&records)?;
         let secrets_key = SecretsKey::new(&deps, &records);
         let callers = Callers::new(&deps, &records);
         let hosts = HostDevices::new(&deps, &records);
         let drives = Drives::new(&deps, &records, &hosts);
-        let access = Access::new(&records, &callers, &drives);
+        let past_views = access::PastViews::new(deps.clock.clone(), settings.time_zone.clone());
+        let access = Access::new(&records, &callers, &drives, past_views);
         let ServicesDeps { home, clock, random, .. } = deps;
         Ok(Self { records, home, clock, random, secrets_key, callers, hosts, drives, access })
     }
@@ -209,7 +214,7 @@ impl Services {
     /// `Unsupported` for records in an old format; `Corrupt` for damaged data; store errors.
     pub fn open(deps: ServicesDeps, settings: ServicesSettings) -> Result<Arc<Self>> {
         let store = deps.store.clone();
-        let deps = SharedDeps::new(deps, settings.audit_retention_ns)?;
+        let deps = SharedDeps::new(deps, &settings)?;
         let audit = AuditLog::new(&deps);
         let idempotency = IdempotencyStore::new(&deps);
         let tokens = Tokens::new(&deps);

@@ -14,6 +14,7 @@ use crate::{SharedDeps, retry};
 use larder_core::{DAY_NS, Error, ErrorKind, Name, ProjectNumber, Result, Role, Timestamp};
 use larder_device_proto::QuotaSpace;
 use larder_drive::Drive;
+use larder_policy::point_in_time;
 use larder_rest_proto::{NewProject, ProjectChange};
 use larder_store::catalog::{RecordCursor, RecordRange};
 use std::sync::Arc;
@@ -361,6 +362,11 @@ fn validate_name(name: &str) -> Result<String> {
     let text = std::str::from_utf8(name.as_bytes()).ok().filter(|text| {
         text.len() <= MAX_NAME_BYTES && text.trim() == *text && !text.contains(char::is_control)
     });
+    if text.is_some_and(|text| point_in_time::split_project(text).is_some()) {
+        return Err(Error::invalid(
+            "name: must not end with @ and a time, which names the past of a project",
+        ));
+    }
     let rule =
         "name: expected at most 100 bytes of text, without control characters or leading or trailing spaces";
     text.map(str::to_owned).ok_or_else(|| Error::invalid(rule))

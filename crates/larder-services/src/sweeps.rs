@@ -27,7 +27,7 @@ const PROJECTS_PER_SWEEP: usize = 100;
 impl Services {
     /// Removes expired tokens, sessions, share links, uploads, transfers and other records. Also completes
     /// interrupted user removals, removes the schedules of removed devices, and purges projects that were
-    /// deleted 30 days ago.
+    /// deleted 30 days ago. Views of the past that nobody uses are closed.
     ///
     /// Call this every hour, followed by [`Services::remove_expired_records`] until nothing is left. Each
     /// call does a bounded amount of work, and the next call continues it.
@@ -36,6 +36,7 @@ impl Services {
     /// `Corrupt` if projects are due to be purged but the log has lost records; otherwise the first store
     /// error. The remaining steps run even after an error.
     pub fn sweep(&self) -> Result<()> {
+        self.access.past_views.close_idle();
         first_error([
             self.remove_expired_records().map(drop),
             self.tokens.remove_expired(),

@@ -145,7 +145,7 @@ async fn restore(call: Arc<DavCall>, target: HistoryTarget) -> Result<Response<B
         return Err(Failure::new(StatusCode::FORBIDDEN, message));
     }
     if call.role() == Role::Viewer {
-        return Err(read_only_error());
+        return Err(read_only_error(&call.service.drive));
     }
     let queue = call.queue.clone();
     let attempt = move || match target {

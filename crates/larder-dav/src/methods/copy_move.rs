@@ -40,7 +40,7 @@ pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Fail
         return Err(Failure::new(StatusCode::BAD_GATEWAY, message));
     }
     if is_cross_project && service.role(&call.user) == Role::Viewer {
-        return Err(read_only_error());
+        return Err(read_only_error(&service.drive));
     }
     let url = parsed?;
     let replace = match call.header_text("overwrite")? {

@@ -50,7 +50,9 @@ pub(crate) async fn open(
     let transfers = wants_transfers.then(|| TransferFeed::for_device(&service, &caller));
     let listener =
         Listener::new(service.project.clone(), caller, ResumePoint { cursor, rules_version }, slot.into());
-    let listener = listener.with_report_requests();
+    // A mount of the past must not report or take commands as if it were the device's mount of the project.
+    let listener =
+        if service.drive.past_time().is_some() { listener } else { listener.with_report_requests() };
     Ok(match upgrade {
         Some(upgrade) => listener.serve(upgrade, DeviceNotifications, transfers),
         None => events::response(listener),

@@ -72,8 +72,8 @@ pub(crate) fn metadata(call: &ApiCall) -> HandlerResult {
     }))
 }
 
-/// Opens the project named in the path. For a device with selective sync, the drive is filtered by the
-/// device's rules, as it is over WebDAV.
+/// Opens the project named in the path, or a view of its past. For a device with selective sync, the drive is
+/// filtered by the device's rules, as it is over WebDAV.
 pub(super) fn open_project(call: &ApiCall, action: ProjectAction) -> Result<ProjectHandle, Failure> {
     Ok(open_named_project(&call.services, call.require_caller()?, call.param("project"), action)?)
 }
@@ -85,7 +85,7 @@ pub(super) fn open_named_project(
     project: &str,
     action: ProjectAction,
 ) -> larder_core::Result<ProjectHandle> {
-    let handle = services.access().open_project(caller, project, action)?;
+    let handle = services.access().open_project_or_past(caller, project, action)?;
     let drive = rules::filtered_drive(&handle.drive, caller)?;
     Ok(ProjectHandle { drive, ..handle })
 }

@@ -34,6 +34,9 @@ pub(crate) fn request(call: &ApiCall) -> HandlerResult {
         return Ok(reply);
     }
     let handle = files::open_project(call, ProjectAction::Read)?;
+    if handle.drive.past_time().is_some() {
+        return Err(Failure::invalid("project", "transfers are not available in a view of the past"));
+    }
     let caller = call.require_caller()?;
     let device = match &device_id {
         Some(id) => Some(call.services.tokens().resolve_device(caller, id)?.id),

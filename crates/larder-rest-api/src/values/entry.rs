@@ -139,7 +139,7 @@ impl<'a> FileDescriber<'a> {
 
     /// Returns the number of entries in a folder, if they can be counted quickly.
     fn count_items(&self, node: &Node) -> Result<Option<usize>> {
-        if !node.is_folder() || self.services.is_none() {
+        if !node.is_folder() || self.services.is_none() || self.drive.past_time().is_some() {
             return Ok(None);
         }
         // Spend at most half of the remaining budget, so that a large folder leaves some for later ones.

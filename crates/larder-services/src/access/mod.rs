@@ -3,8 +3,10 @@
 //!
 //! See `docs/design/users.md` and `docs/decisions/0175-admins-see-projects-not-files.md`.
 
+mod past_views;
 mod visible_projects;
 
+pub(crate) use past_views::PastViews;
 pub(crate) use visible_projects::PROJECT_ID_CHARS;
 pub use visible_projects::VisibleProject;
 
@@ -12,8 +14,9 @@ use crate::cache::Cache;
 use crate::callers::{Caller, Callers};
 use crate::drives::Drives;
 use crate::records::{Records, Scopes, ServerRole, unknown_project};
-use larder_core::{Error, Name, ProjectNumber, Result, Role};
+use larder_core::{Error, ErrorCode, ErrorKind, Name, ProjectNumber, Result, Role};
 use larder_drive::{Audience, Drive};
+use larder_policy::point_in_time;
 use std::sync::Arc;
 use visible_projects::OwnProjects;
 
@@ -103,7 +106,7 @@ pub struct ProjectHandle {
     pub id: String,
     /// The project name as the caller sees it.
     pub name: Name,
-    /// The effective role: the user's role, or [`Role::Viewer`] for a read-only token.
+    /// The effective role: the user's role, or [`Role::Viewer`] for a read-only token or a view of the past.
     pub role: Role,
     /// Which usage figures the caller sees. Credentials that are restricted to one project must not reveal
     /// the usage of the payer's other projects.
@@ -120,15 +123,22 @@ pub struct Access {
     drives: Arc<Drives>,
     /// Each user's projects, by user name.
     own_projects: Cache<String, OwnProjects>,
+    pub(crate) past_views: PastViews,
 }
 
 impl Access {
-    pub(crate) fn new(records: &Records, callers: &Arc<Callers>, drives: &Arc<Drives>) -> Arc<Self> {
+    pub(crate) fn new(
+        records: &Records,
+        callers: &Arc<Callers>,
+        drives: &Arc<Drives>,
+        past_views: PastViews,
+    ) -> Arc<Self> {
         Arc::new(Self {
             records: records.clone(),
             callers: callers.clone(),
             drives: drives.clone(),
             own_projects: Cache::default(),
+            past_views,
         })
     }
 
@@ -157,21 +167,71 @@ impl Access {
     /// name as the caller sees it. Opening can be slow; see [`Access::try_open_project`].
     ///
     /// # Errors
-    /// Errors from [`authorize`]; `NotFound` for an unknown or deleted project; store errors.
+    /// Errors from [`authorize`]; `NotFound` for an unknown or deleted project; `Unsupported` for a view of
+    /// the past; store errors.
     pub fn open_project(
         &self,
         caller: &Caller,
         project: &str,
         action: ProjectAction,
     ) -> Result<ProjectHandle> {
-        let resolved = self.resolve(caller, project)?;
-        authorize(caller, resolved.number, resolved.role, action)?;
+        let (resolved, time) = self.resolve_and_authorize(caller, project, action, Self::resolve)?;
+        if time.is_some() {
+            let error = Error::unsupported("this is not available in a view of the past");
+            return Err(error.with_hint("use the project's name without a time"));
+        }
         let drive = self.drives.open(resolved.number)?;
         Ok(project_handle(caller, resolved, drive))
     }
 
-    /// Like [`Access::open_project`], but returns `None` instead of opening a drive that is not open yet.
-    /// This is cheap enough to call on every request, since it only reads records on an access cache miss.
+    /// Like [`Access::open_project`], but `project` may also be `PROJECT@TIME`, which opens a read-only view of
+    /// the project at that time. Use this only to read files, because the handle's ID and number still refer to
+    /// the present project.
+    ///
+    /// # Errors
+    /// The same as [`Access::open_project`]; `Invalid` for a time such as `2h`, which would differ from one
+    /// request to the next; errors from [`Drive::at`].
+    pub fn open_project_or_past(
+        &self,
+        caller: &Caller,
+        project: &str,
+        action: ProjectAction,
+    ) -> Result<ProjectHandle> {
+        let (resolved, time) = self.resolve_and_authorize(caller, project, action, Self::resolve)?;
+        let drive = self.drives.open(resolved.number)?;
+        let Some(time) = time else { return Ok(project_handle(caller, resolved, drive)) };
+        let view = self.past_views.open(&caller.user, &drive, time)?;
+        Ok(ProjectHandle { role: Role::Viewer, ..project_handle(caller, resolved, view) })
+    }
+
+    /// Finds a project with `resolve`, and checks the permission for `action`. For `PROJECT@TIME`, also returns
+    /// the time. A project whose own name has that form takes precedence.
+    fn resolve_and_authorize<'a>(
+        &self,
+        caller: &Caller,
+        name: &'a str,
+        action: ProjectAction,
+        resolve: fn(&Self, &Caller, &str) -> Result<ResolvedProject>,
+    ) -> Result<(ResolvedProject, Option<&'a str>)> {
+        let (resolved, time) = match resolve(self, caller, name) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                let (project, time) = point_in_time::split_project(name).ok_or(error)?;
+                (resolve(self, caller, project)?, Some(time))
+            }
+            resolved => (resolved?, None),
+        };
+        let needed = if time.is_some() { ProjectAction::Read } else { action };
+        authorize(caller, resolved.number, resolved.role, needed)?;
+        if needed != action && action != ProjectAction::Describe {
+            // Devices recognize read-only access by this kind, and then mount read-only.
+            return Err(Error::denied("the past is read-only").with_code(ErrorCode::ReadOnly));
+        }
+        Ok((resolved, time))
+    }
+
+    /// Like [`Access::open_project`], but returns `None` instead of opening a drive that is not open yet, and
+    /// for a view of the past. This is cheap enough to call on every request, since it only reads records on an
+    /// access cache miss.
     ///
     /// # Errors
     /// `NotFound` and `Denied`, as for [`Access::open_project`]; catalog errors.
@@ -181,18 +241,17 @@ impl Access {
         project: &str,
         action: ProjectAction,
     ) -> Result<Option<ProjectHandle>> {
-        let resolved = self.resolve(caller, project)?;
-        authorize(caller, resolved.number, resolved.role, action)?;
-        Ok(self.drives.get_if_open(resolved.number).map(|drive| project_handle(caller, resolved, drive)))
+        let (resolved, time) = self.resolve_and_authorize(caller, project, action, Self::resolve)?;
+        let drive = if time.is_some() { None } else { self.drives.get_if_open(resolved.number) };
+        Ok(drive.map(|drive| project_handle(caller, resolved, drive)))
     }
 
-    /// Checks the permission for `action` in an active or deleted project, without opening it.
+    /// Checks the permission for `action` in an active or deleted project or its past, without opening it.
     ///
     /// # Errors
     /// Errors from [`authorize`]; `NotFound` for an unknown project; catalog errors.
     pub fn check(&self, caller: &Caller, project: &str, action: ProjectAction) -> Result<()> {
-        let resolved = self.resolve_including_deleted(caller, project)?;
-        authorize(caller, resolved.number, resolved.role, action)
+        self.resolve_and_authorize(caller, project, action, Self::resolve_including_deleted).map(drop)
     }
 
     /// Repeats the permission check during a long request, so that, for example, a removed member's upload is

@@ -1,6 +1,7 @@
 //! Tests opening, listing, deleting, restoring and purging projects.
 
 mod history;
+mod past;
 
 use crate::support::{
     DAY, SECOND, Store, add_project, error_kind, log_in, new_project, operator, services, set_role, user,
