@@ -4,14 +4,18 @@
 #![cfg(target_os = "linux")]
 
 use crate::support::http::{Client, JSON};
+use crate::support::process;
+use crate::support::remote::{MIB, RemoteWorld, errno};
 use crate::support::server::TestEnv;
-use crate::support::world::{Device, World};
+use crate::support::world::{Device, World, snapshot_tree};
 use crate::support::{eventually, missing_requirement, scaled, skip};
 use larder_testkit::Random;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
+use std::process::Command;
 
 const TIMEOUT_SECS: u64 = 300;
 
@@ -168,4 +172,80 @@ fn a_device_uses_the_servers_history_unless_it_is_offline() {
     assert_eq!(device.read("doc"), b"first");
     world.reconnect();
     world.shut_down(vec![device]);
+}
+
+#[test]
+fn the_past_is_a_read_only_drive_in_every_frontend() {
+    if let Some(reason) = missing_requirement(true, &["cp", "diff"]) {
+        return skip(&reason);
+    }
+    let Some(world) = RemoteWorld::in_own_network() else { return };
+    let present = world.server_env.mount_point();
+    let film = world.random_bytes(4 * MIB);
+    world.put("film", &film);
+    fs::create_dir_all(present.join("docs/old")).expect("the folders are created");
+    for name in ["docs/letter", "docs/old/script"] {
+        fs::write(present.join(name), name).expect("the file is written");
+    }
+    let mode = fs::Permissions::from_mode(0o750);
+    fs::set_permissions(present.join("docs/old/script"), mode).expect("the mode is set");
+    fs::hard_link(present.join("docs/letter"), present.join("docs/old/link")).expect("the file is linked");
+    symlink("old/script", present.join("docs/symlink")).expect("the symlink is created");
+    let describe = |root: &Path| {
+        snapshot_tree(&root.join("docs"), |stat| {
+            let file = (!stat.is_dir()).then(|| (stat.nlink(), stat.mtime(), stat.mtime_nsec()));
+            format!("{} {:o} {file:?}", stat.ino(), stat.mode())
+        })
+    };
+    let then = describe(&present);
+    let copy = world.device.path("copy");
+    process::run(Command::new("cp").arg("-a").arg(present.join("docs")).arg(&copy), 60).ok();
+    let past = format!("home@{}", now());
+
+    fs::write(present.join("docs/letter"), "encrypted").expect("the file is written");
+    fs::remove_dir_all(present.join("docs/old")).expect("the folder is deleted");
+    fs::rename(present.join("docs"), present.join("moved")).expect("the folder is moved");
+    world.put("film", b"gone");
+
+    let mut client = world.server().client();
+    let listing = client.ok("PROPFIND", &format!("/dav/{past}/"), &[("Depth", "1")], b"").text();
+    assert!(listing.contains("/docs/") && !listing.contains("moved"), "{listing}");
+    let api = format!("/api/projects/{past}");
+    for url in [format!("/dav/{past}/docs/letter"), format!("{api}/files/docs/letter")] {
+        assert_eq!(client.ok("GET", &url, &[], b"").text(), "docs/letter");
+    }
+    assert_eq!(client.ok("GET", &format!("{api}/entries?path=docs"), &[], b"").json()["total"], 3);
+    client.ok("COPY", &format!("/dav/{past}/docs/old"), &[("Destination", "/dav/home/back")], b"");
+    assert_eq!(client.ok("GET", "/dav/home/back/link", &[], b"").text(), "docs/letter");
+    let into_past = format!("/dav/{past}/new");
+    for (method, url, status, text) in [
+        ("PUT", &*into_past, 403, "the past is read-only"),
+        ("DELETE", &format!("/dav/{past}/film"), 403, "the past is read-only"),
+        ("COPY", "/dav/home/film", 403, "the past is read-only"),
+        ("POST", &format!("{api}/undo"), 403, "the past is read-only"),
+        ("DELETE", &api, 403, "the past is read-only"),
+        ("GET", &format!("{api}/events"), 501, "not available in a view of the past"),
+        ("GET", "/dav/home@2001-01-01/film", 400, "does not reach back"),
+        ("GET", "/api/projects/home@2200-01-01/files/film", 400, "in the future"),
+    ] {
+        let response = client.send(method, url, &[("Destination", &into_past)], b"").expect("a response");
+        let body = response.text();
+        assert!(
+            response.status == status && body.contains(text),
+            "{method} {url}: {} {body}",
+            response.status
+        );
+    }
+
+    let root = world.device.mount_point();
+    let too_old = world.device.run(&["mount", "home@400d", &root.display().to_string()], 60);
+    assert!(too_old.code() != 0 && too_old.stderr.contains("does not reach back"), "{too_old}");
+    let device = world.device.mount_project(&past).unwrap_or_else(|e| panic!("{e}\n{}", world.device.log()));
+    process::run(Command::new("diff").arg("-r").arg(root.join("docs")).arg(&copy), 60).ok();
+    assert_eq!(describe(&root), then);
+    assert_eq!(errno(fs::write(root.join("film"), "")), Some(libc::EROFS));
+    assert_eq!(fs::metadata(root.join("film")).expect("the file is listed").len(), 4 * MIB);
+    assert!(world.wait_until_idle() < MIB, "only the files that were opened are fetched");
+    assert!(world.read("film").expect("the file is read") == film);
+    world.shut_down(device);
 }

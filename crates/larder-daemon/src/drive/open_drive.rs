@@ -75,8 +75,13 @@ impl OpenDrive {
         }
         let backup =
             settings.backup.clone().map_or_else(|| DriveBackup::load(data), |backup| Ok(Some(backup)))?;
-        let settings = StoreSettings { backup, ..settings.clone() };
+        let mut settings = StoreSettings { backup, ..settings.clone() };
         let project_url = ProjectUrl::read(data)?;
+        if project_url.as_ref().is_some_and(ProjectUrl::is_past) {
+            // Pins and peers are meant for the present. A mount of the past fetches only what is read.
+            settings.fetch_pinned = false;
+            settings.peer_port = None;
+        }
         let cache_limit = project_url.is_some().then(|| cache_limit_bytes(&settings)).transpose()?;
         let log_settings = cache_limit.map_or_else(Default::default, evictor::log_settings);
         let store = open_store(&settings, log_settings)?;
@@ -231,7 +236,11 @@ impl OpenDrive {
             clock: self.drive.clock().clone(),
             random: crate::random::fill,
         };
-        let settings = ServicesSettings { audit_retention_ns: self.settings.audit_ns, ..settings };
+        let settings = ServicesSettings {
+            audit_retention_ns: self.settings.audit_ns,
+            time_zone: jiff::tz::TimeZone::system(),
+            ..settings
+        };
         Ok(services.insert(Services::open(deps, settings)?).clone())
     }
 

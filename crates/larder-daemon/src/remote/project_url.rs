@@ -6,15 +6,22 @@
 use super::credentials::{RegisteredServer, directory_name, parse_server_url};
 use crate::config::data_directory::{ORIGIN_FILE, contains_drive, create_private};
 use crate::config::paths;
+use crate::time;
 use larder_client::Unlimited;
 use larder_client::save_json;
-use larder_core::{Error, ErrorKind, Name, Result};
+use larder_core::{Error, ErrorKind, Name, Result, Timestamp};
 use larder_device_proto::{Origin, unescape_bytes};
+use larder_policy::point_in_time::split_project;
 use larder_services::HOME;
 use larder_store::log::Disk;
 use serde::{Deserialize, Serialize};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+/// Minimum age of a mirror of the past before it is deleted, so that a mount that is just starting is safe.
+const MIN_UNUSED_AGE: Duration = Duration::from_secs(600);
 
 /// The URL of a project on a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +32,7 @@ pub struct ProjectUrl {
     /// The project's ID, or its name as the user saw it at the first mount.
     pub project: String,
     /// The project's ID, if `project` is a name. The name may later refer to a different project, which must
-    /// not receive this mirror's unsent changes.
+    /// not receive this mirror's unsent changes. For a view of the past, both fields end with `@TIME`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     id: Option<String>,
 }
@@ -53,6 +60,45 @@ impl ProjectUrl {
     /// Returns the project's permanent ID on the server, or its name if it has no separate ID.
     pub fn stable_id(&self) -> &str {
         self.id.as_deref().unwrap_or(&self.project)
+    }
+
+    /// Returns true if this is the URL of a mirror that shows the past of a project.
+    pub fn is_past(&self) -> bool {
+        self.id.as_ref().is_some_and(|id| id.contains('@'))
+    }
+
+    /// Like [`ProjectUrl::prepare`], but also accepts `PROJECT@TIME`. The time is resolved once, as of `now` and
+    /// in the local time zone, so that a mount of `home@yesterday` does not change at midnight.
+    ///
+    /// Each time gets its own data directory, which is only a cache. The directories of earlier mounts of the
+    /// past are therefore deleted from the default location.
+    ///
+    /// # Errors
+    /// Errors from [`ProjectUrl::prepare`]; `Invalid` if the server cannot show that time.
+    pub fn prepare_at(&self, data: Option<PathBuf>, now: Timestamp) -> Result<PathBuf> {
+        let Some((project, time)) = split_project(&self.project) else { return self.prepare(data) };
+        let server = RegisteredServer::load(&self.server)?;
+        let folder = devices_folder(&self.server);
+        // As on the server, a project that really has this name takes precedence.
+        let existing = data.clone().or_else(|| Some(folder.as_ref()?.join(&self.project)));
+        let existing = existing.and_then(|data| Self::read(&data).ok().flatten());
+        if existing.is_some_and(|existing| existing.project == self.project)
+            || server.origin(&self.project, Arc::new(Unlimited))?.project_id().is_ok()
+        {
+            return self.prepare(data);
+        }
+        let time = time::rfc3339_nanos(time::parse(time, now)?);
+        let past = Self { server: self.server.clone(), project: format!("{project}@{time}"), id: None };
+        let data = past.prepare_with(data, |server| {
+            let present = Self { project: project.to_owned(), ..past.clone() };
+            let id = format!("{}@{time}", present.find_id(server)?.as_deref().unwrap_or(HOME));
+            server.origin(&id, Arc::new(Unlimited))?.project()?;
+            Ok(Some(id))
+        })?;
+        if let Some(folder) = folder {
+            remove_unused_past_mirrors(&folder, &data, now);
+        }
+        Ok(data)
     }
 
     /// Returns the project that `data` mirrors, if any.
@@ -105,6 +151,15 @@ impl ProjectUrl {
     /// `Denied` if this machine is not registered with the server, and `Conflict` if the directory contains
     /// another drive. The first call can also fail with network errors.
     pub fn prepare(&self, data: Option<PathBuf>) -> Result<PathBuf> {
+        self.prepare_with(data, |server| self.find_id(server))
+    }
+
+    /// Like [`ProjectUrl::prepare`], but calls `find_id` for the ID of a project that is not mirrored yet.
+    fn prepare_with(
+        &self,
+        data: Option<PathBuf>,
+        find_id: impl FnOnce(&RegisteredServer) -> Result<Option<String>>,
+    ) -> Result<PathBuf> {
         let server = RegisteredServer::load(&self.server)?;
         let data = data
             .or_else(|| devices_folder(&self.server).map(|folder| folder.join(&self.project)))
@@ -115,7 +170,7 @@ impl ProjectUrl {
                 return Ok(data);
             }
             // Check that the project exists before creating anything.
-            None if !contains_drive(&data) => self.find_id(&server)?,
+            None if !contains_drive(&data) => find_id(&server)?,
             _ => {
                 let message = format!("{} contains another drive", data.display());
                 return Err(Error::conflict(message).with_hint("choose another directory with --data"));
@@ -147,6 +202,27 @@ impl ProjectUrl {
 
     fn save(&self, data: &Disk) -> Result<()> {
         save_json(data, ORIGIN_FILE, self)
+    }
+}
+
+/// Deletes the mirrors of the past in `folder` that no process has open, except for `keep`. They are read-only,
+/// so they contain nothing that the server has not sent.
+fn remove_unused_past_mirrors(folder: &Path, keep: &Path, now: Timestamp) {
+    let created_before = Duration::from_secs(now.secs().unsigned_abs()).saturating_sub(MIN_UNUSED_AGE);
+    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+        let data = entry.path();
+        let is_past = ProjectUrl::read(&data).ok().flatten().is_some_and(|url| url.is_past());
+        let created = std::fs::metadata(data.join(ORIGIN_FILE)).and_then(|origin| origin.modified());
+        if !is_past || data == keep || !created.is_ok_and(|created| created < UNIX_EPOCH + created_before) {
+            continue;
+        }
+        // The process that has a data directory open holds this lock.
+        let lock = File::options().create(true).append(true).open(data.join("lock"));
+        if lock.as_ref().is_ok_and(|lock| lock.try_lock().is_ok())
+            && let Err(error) = std::fs::remove_dir_all(&data)
+        {
+            tracing::warn!(%error, data = %data.display(), "failed to delete an unused mirror of the past");
+        }
     }
 }
 
@@ -184,6 +260,26 @@ mod tests {
             IoEvent::SyncFolder(String::new()),
         ];
         assert!(trace.events().ends_with(&events), "{:?}", trace.events());
+    }
+
+    #[test]
+    fn only_unused_mirrors_of_the_past_are_deleted() {
+        let folder = tempfile::tempdir().expect("the temporary folder is created");
+        let [present, unused, mounted, wanted] =
+            [("a@14:00", "p1"), ("b", "p1@b"), ("c", "p1@c"), ("d", "p1@d")].map(|(name, id)| {
+                let data = folder.path().join(name);
+                create_private(&data).expect("the folder is created");
+                let url = ProjectUrl { server: "http://h".into(), project: name.into(), id: Some(id.into()) };
+                url.save(&Disk::new(data.clone(), None)).expect("the address is saved");
+                data
+            });
+        let lock = File::create(mounted.join("lock")).expect("the file is created");
+        lock.lock().expect("the file is locked");
+        let now = larder_drive::Clock::system().now();
+        remove_unused_past_mirrors(folder.path(), &wanted, now);
+        assert!(unused.exists(), "its mount may be starting");
+        remove_unused_past_mirrors(folder.path(), &wanted, Timestamp(now.0 + larder_core::HOUR_NS));
+        assert_eq!([present, unused, mounted, wanted].map(|data| data.exists()), [true, false, true, true]);
     }
 
     #[test]

@@ -28,9 +28,12 @@ use larder_daemon::drive::mounts::{REMOUNT_OPTION, REPLACE_DEAD_OPTION, create_m
 use larder_daemon::remote::project_url::{ProjectUrl, devices_folder, server_root_url};
 use larder_daemon::run::MountPlan;
 use larder_daemon::{background, sd_notify};
+use larder_drive::Clock;
+use larder_policy::point_in_time::split_project;
 use larder_sync::ConflictPolicy;
 use project_mount::assigned_project;
 use serde_json::json;
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -42,7 +45,7 @@ const MAX_MOUNT_ATTEMPTS: u32 = 3;
 #[derive(Args, Debug)]
 pub struct MountArgs {
     /// What to mount: a server address (all your projects), a project URL such as https://host:4918/home, or
-    /// a data directory
+    /// a data directory. PROJECT@TIME, such as home@yesterday, mounts a project as it was at that time
     source: PathBuf,
     /// Mount point. If omitted, the server is mounted at ~/Shared, now and whenever you log in
     dir: Option<PathBuf>,
@@ -64,6 +67,13 @@ impl MountArgs {
     /// Mounts a data directory or a server's projects.
     pub fn run(mut self, context: &CliContext) -> Result<ExitCode> {
         check_source(&self.source, self.dir.as_deref())?;
+        if let Some(name) = past_project_name(&self.source) {
+            self.source = format!("{}/{name}", target::server(None)?.url).into();
+        }
+        let is_past = self.source.file_name().and_then(OsStr::to_str).and_then(split_project).is_some();
+        if is_past && self.dir.is_none() {
+            return Err(Error::invalid("DIR is required: give a mount point for the past"));
+        }
         let address = connect::address(&self.source, self.dir.is_none());
         if let Some(address) = &address {
             self.source = self.log_in.connect(address)?.into();
@@ -90,6 +100,10 @@ impl MountArgs {
                 return Ok(ExitCode::SUCCESS);
             }
             self.daemon = true;
+        }
+        if is_past && address.is_some() && self.daemon && !background::is_child() {
+            // Only the background process resolves the time, because `2h` would differ between the two.
+            return background::start();
         }
         let Some(server) = server_root_url(&self.source) else { return self.mount_one(context, &dir) };
         let data = context.options.data.clone().or_else(|| devices_folder(&server));
@@ -137,7 +151,7 @@ impl MountArgs {
         // For a project URL, the mount's source is the data directory that mirrors the project. That is also
         // what /proc/mounts shows.
         let source = match ProjectUrl::parse(&source)? {
-            Some(address) => address.prepare(context.options.data.clone())?,
+            Some(address) => address.prepare_at(context.options.data.clone(), Clock::system().now())?,
             None => absolute(&source)?,
         };
         let mut store = context.store_in(Some(source.clone()))?;
@@ -183,6 +197,11 @@ impl MountArgs {
             }
         }
     }
+}
+
+/// Returns `source` if it is `PROJECT@TIME` without a server, and not the name of a data directory.
+fn past_project_name(source: &Path) -> Option<&str> {
+    source.to_str().filter(|text| !text.contains('/') && split_project(text).is_some() && !source.exists())
 }
 
 /// Reports that the requested mount already exists.
