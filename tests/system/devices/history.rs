@@ -244,6 +244,8 @@ fn the_past_is_a_read_only_drive_in_every_frontend() {
     process::run(Command::new("diff").arg("-r").arg(root.join("docs")).arg(&copy), 60).ok();
     assert_eq!(describe(&root), then);
     assert_eq!(errno(fs::write(root.join("film"), "")), Some(libc::EROFS));
+    let restore = world.device.run(&["restore", &root.join("film").display().to_string()], 60);
+    assert!(restore.code() != 0 && restore.stderr.contains("a mount of the past"), "{restore}");
     assert_eq!(fs::metadata(root.join("film")).expect("the file is listed").len(), 4 * MIB);
     assert!(world.wait_until_idle() < MIB, "only the files that were opened are fetched");
     assert!(world.read("film").expect("the file is read") == film);

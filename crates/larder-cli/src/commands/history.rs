@@ -220,6 +220,10 @@ impl PathHistory {
     }
 
     fn in_drive(store: StoreSettings, path: Vec<u8>) -> Result<Self> {
+        if ProjectUrl::read(&store.data).ok().flatten().is_some_and(|url| url.is_past()) {
+            let error = Error::invalid("a mount of the past has no history of its own");
+            return Err(error.with_hint("copy the files out of it, or give a path in the project itself"));
+        }
         let text = DrivePath::parse(&path)?.to_text();
         let server = ApiServer::for_history(store.clone(), path);
         Ok(Self {
