@@ -12,6 +12,7 @@
 //! - [`rate_limit`] enforces rate limits, which a [`Timetable`] can vary over the week.
 //! - [`folder_sync`] plans the two-way sync of an ordinary folder.
 //! - [`selective_sync`] evaluates selective sync rules.
+//! - [`bursts`] and [`debounce`] decide when the operator is notified.
 //!
 //! # Example
 //! ```
@@ -28,7 +29,9 @@
 //! ```
 
 pub mod bucket;
+pub mod bursts;
 pub mod conflict;
+pub mod debounce;
 pub mod duration;
 pub mod folder_sync;
 mod invalid_input;
