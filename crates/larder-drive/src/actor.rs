@@ -47,6 +47,8 @@ pub struct Actor {
     /// applies at most once. Requests that may need several commits have no key, except for a restore, which
     /// records the key with its last commit.
     pub op_id: Option<OpId>,
+    /// True during a restore or an undo, whose changes are not reported as [`crate::Losses`].
+    pub is_restoring: bool,
 }
 
 impl Actor {
@@ -65,6 +67,7 @@ impl Actor {
             is_owner: false,
             keeps_privileges,
             op_id: None,
+            is_restoring: false,
         }
     }
 
@@ -98,7 +101,8 @@ impl Authors {
         ops
     }
 
-    fn get(&self, actor: &Actor) -> Author {
+    /// Returns the author of a commit by `actor`.
+    pub(crate) fn get(&self, actor: &Actor) -> Author {
         let is_local = actor.frontend == Frontend::Mount && actor.user.is_empty();
         let user = if is_local { self.user_name(actor.uid) } else { actor.user.clone() };
         Author { user: Some(user).filter(|user| !user.is_empty()), device: actor.device.clone() }

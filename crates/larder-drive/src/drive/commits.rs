@@ -2,6 +2,7 @@
 //! notifies subscribers.
 
 use super::attribute_limit;
+use super::losses::{LossObserver, Losses};
 use super::shared_time::SharedTime;
 use crate::actor::Authors;
 use crate::horizon::Horizon;
@@ -13,7 +14,7 @@ use crate::{
 use larder_core::{ErrorKind, Node, NodeId, OpId, Result, Timestamp};
 use larder_store::{Catalog, CatalogChange, ChunkStore, Commit, Committed, Durability, Expect, Op};
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Checks, applies and announces the commits of a drive.
 #[derive(Clone)]
@@ -30,6 +31,7 @@ pub struct Commits {
     copy_locks: Arc<KeyedLocks>,
     privileges: Arc<Privileges>,
     subscribers: Subscribers,
+    loss_observer: Arc<OnceLock<LossObserver>>,
     horizon: Horizon,
     /// Hidden folders left behind by failed copies and restores whose rollback also failed.
     pending_rollbacks: Arc<Mutex<Vec<NodeId>>>,
@@ -59,6 +61,7 @@ impl Commits {
             copy_locks: commit_deps.copy_locks,
             privileges: Arc::default(),
             subscribers: Subscribers::default(),
+            loss_observer: Arc::default(),
             horizon: Horizon::default(),
             pending_rollbacks: Arc::default(),
         }
@@ -86,6 +89,12 @@ impl Commits {
 
     pub(super) fn subscribers(&self) -> &Subscribers {
         &self.subscribers
+    }
+
+    /// Calls `observer` after each commit that changes the tree, except for restores and undos. Only the first
+    /// call takes effect.
+    pub fn observe_losses(&self, observer: LossObserver) {
+        let _ = self.loss_observer.set(observer);
     }
 
     /// Returns true on a device, which queues its commits for the server.
@@ -192,6 +201,7 @@ impl Commits {
         self.subscribers.expect_attrs(actor.mount, &ops);
         attribute_limit::check(&*self.catalog, actor, &ops)?;
         let restored = RestoredPrivileges::find(&*self.catalog, actor, &ops)?;
+        let losses = self.find_overwrites(actor, &ops);
         // The permit blocks lock requests until the commit is applied. It is released before the commit
         // becomes durable.
         let permit = self.locks.permit(actor, &ops)?;
@@ -203,6 +213,7 @@ impl Commits {
         drop((guard, permit));
         // Notify at once: the commit is already visible.
         self.notify_commit(actor, &committed.changes);
+        self.report_losses(losses, &committed.changes);
         Ok(committed)
     }
 
@@ -242,11 +253,28 @@ impl Commits {
     ) -> Result<Committed> {
         expect.extend(self.quota.size_precondition(&ops)?);
         self.subscribers.expect_attrs(actor.mount, &ops);
+        let losses = self.find_overwrites(actor, &ops);
         let commit =
             |expect, ops| self.apply(None, expect, self.authors.append_author(actor, ops), durability);
         let committed = self.hosted.with_host_records(expect, ops, commit)?;
         self.notify_commit(actor, &committed.changes);
+        self.report_losses(losses, &committed.changes);
         Ok(committed)
+    }
+
+    /// Returns the old files that `ops` are about to overwrite, or `None` if the commit is not observed.
+    fn find_overwrites(&self, actor: &Actor, ops: &[Op]) -> Option<Losses> {
+        let is_observed = self.loss_observer.get().is_some() && !actor.is_restoring;
+        is_observed.then(|| Losses::before_commit(&*self.catalog, self.authors.get(actor), self.now(), ops))
+    }
+
+    fn report_losses(&self, losses: Option<Losses>, changes: &[CatalogChange]) {
+        if let Some((mut losses, observer)) = losses.zip(self.loss_observer.get())
+            && !changes.is_empty()
+        {
+            losses.add_deleted(&*self.catalog, changes);
+            observer(losses);
+        }
     }
 
     fn notify_commit(&self, actor: &Actor, changes: &[CatalogChange]) {

@@ -15,6 +15,7 @@ mod file_counter;
 pub(crate) mod hashes;
 pub(crate) mod hosted;
 mod local_state;
+pub(crate) mod losses;
 pub(crate) mod purge;
 pub(crate) mod quota;
 pub(crate) mod read;

@@ -345,7 +345,7 @@ pub(super) fn restore_actor(actor: &Actor) -> Actor {
     // Drop privileges, because the restored content may have been written by someone other than the user who
     // granted them. Drop the idempotency key, because only the final commit may record it: once the key is
     // recorded, later commits with the same key would be ignored.
-    Actor { keeps_privileges: false, op_id: None, ..actor.clone() }
+    Actor { keeps_privileges: false, op_id: None, is_restoring: true, ..actor.clone() }
 }
 
 /// Returns the error to report if the parent folder of a deleted entry has no path, for example because it

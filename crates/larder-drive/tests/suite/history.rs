@@ -5,6 +5,7 @@ mod bulk;
 mod clock;
 mod frequent_saves;
 mod large;
+mod losses;
 mod model;
 mod past;
 mod point_in_time;

@@ -10,14 +10,17 @@ use crate::callers::SERVER;
 use crate::hosts::HostDevices;
 use crate::records::{ProjectRecord, Records, Versioned, unknown_project};
 use larder_core::{ChunkId, DAY_NS, DrivePath, ProjectNumber, Result};
-use larder_drive::{Actor, Clock, Drive, DriveDeps, Frontend, NO_QUOTA, ProjectSettings};
+use larder_drive::{Actor, Clock, Drive, DriveDeps, Frontend, Losses, NO_QUOTA, ProjectSettings};
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{HostedContent, RawTable, records};
 use larder_store::{Durability, Op, ProjectStore};
 use parking_lot::Mutex;
 use quota::{PayerQuota, QuotaShare};
 use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
+
+/// Like [`larder_drive::LossObserver`], for all projects.
+type ProjectLossObserver = Arc<dyn Fn(ProjectNumber, Losses) + Send + Sync>;
 
 /// The drives of all projects, with their quotas. Code outside this crate gets a drive only through
 /// [`crate::Access`].
@@ -33,6 +36,7 @@ pub struct Drives {
     /// The open drives, excluding `home`.
     open_drives: Mutex<HashMap<ProjectNumber, Arc<Drive>>>,
     quota_shares: Cache<ProjectNumber, Arc<QuotaShare>>,
+    loss_observer: OnceLock<ProjectLossObserver>,
 }
 
 impl Drives {
@@ -47,6 +51,7 @@ impl Drives {
             hosts: hosts.clone(),
             open_drives: Mutex::default(),
             quota_shares: Cache::default(),
+            loss_observer: OnceLock::new(),
         })
     }
 
@@ -91,6 +96,7 @@ impl Drives {
         };
         let drive = self.home.open_sibling(deps, settings)?;
         self.apply_settings(&drive, &project);
+        self.attach_loss_observer(number, &drive);
         if project.purge_at.is_none() {
             self.hosts.attach_drive(number, &drive)?;
         } else if HostedContent::any_exists(drive.catalog())? {
@@ -100,6 +106,21 @@ impl Drives {
         }
         drives.insert(number, drive.clone());
         Ok(drive)
+    }
+
+    /// Calls `observer` for the commits of every project, like [`larder_drive::Commits::observe_losses`].
+    pub fn observe_losses(&self, observer: ProjectLossObserver) {
+        let _ = self.loss_observer.set(observer);
+        self.attach_loss_observer(ProjectNumber::HOME, &self.home);
+        for (number, drive) in self.open_drives.lock().iter() {
+            self.attach_loss_observer(*number, drive);
+        }
+    }
+
+    fn attach_loss_observer(&self, number: ProjectNumber, drive: &Drive) {
+        if let Some(observer) = self.loss_observer.get().cloned() {
+            drive.commits().observe_losses(Box::new(move |losses| observer(number, losses)));
+        }
     }
 
     /// Repairs a damaged chunk from one of the project's devices, if any of them has it.

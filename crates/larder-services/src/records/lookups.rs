@@ -40,7 +40,7 @@ impl Records {
     ///
     /// # Errors
     /// `NotFound`; `Corrupt` for a damaged record; catalog errors.
-    pub(crate) fn project(&self, number: ProjectNumber) -> Result<Versioned<ProjectRecord>> {
+    pub fn project(&self, number: ProjectNumber) -> Result<Versioned<ProjectRecord>> {
         self.find(&ProjectRecord::key_for(number))?.ok_or_else(unknown_project)
     }
 
