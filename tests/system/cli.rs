@@ -13,6 +13,7 @@ mod monitoring;
 mod mount;
 mod mount_locks;
 mod mount_restart;
+mod notify;
 mod private;
 mod proxy;
 mod pushing;

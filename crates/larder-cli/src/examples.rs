@@ -107,6 +107,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("List local files as JSON", "larder admin manifest ~/Shared/home --json"),
     ("Follow the changes in a folder", "larder admin events ~/Larder/Documents"),
     ("Release a lock that a crashed editor left behind", "larder admin unlock ~/Larder/plan.odt"),
+    ("Check that notifications reach you", "larder admin notify"),
     ("Reclaim disk space now", "larder admin gc"),
     ("Recover from a damaged index", "larder admin rebuild"),
     ("Enable completion in fish", "larder admin completions fish > ~/.config/fish/completions/larder.fish"),

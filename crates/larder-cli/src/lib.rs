@@ -60,6 +60,7 @@ use commands::logout::LogoutArgs;
 use commands::manifest::ManifestArgs;
 use commands::mount::MountArgs;
 use commands::mount::umount::UmountArgs;
+use commands::notify::NotifyArgs;
 use commands::pause::TransferSelection;
 use commands::publish::PublishArgs;
 use commands::push::PushArgs;
@@ -157,6 +158,7 @@ enum AdminCommand {
     Events(EventsArgs),
     Unlock(UnlockArgs),
     Audit(AuditArgs),
+    Notify(NotifyArgs),
     Stats(StatsArgs),
     Gc(GcArgs),
     Scrub(ScrubArgs),
@@ -292,6 +294,7 @@ impl AdminCommand {
             AdminCommand::Events(args) => args.run(context),
             AdminCommand::Unlock(args) => args.run(context),
             AdminCommand::Audit(args) => args.run(context),
+            AdminCommand::Notify(args) => args.run(context),
             AdminCommand::Stats(args) => args.run(context),
             AdminCommand::Gc(args) => args.run(context),
             AdminCommand::Scrub(args) => args.run(context),

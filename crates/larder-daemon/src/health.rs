@@ -7,6 +7,7 @@
 use crate::actor;
 use crate::backup::status::{BackupResponse, Role, is_disk_full};
 use crate::drive::open_drive::OpenDrive;
+use crate::notify::Notifier;
 use larder_core::{Error, Result, Timestamp};
 use larder_drive::Drive;
 use larder_drive::maintenance::ScrubReport;
@@ -41,6 +42,7 @@ pub struct Health {
     opened: Arc<OpenDrive>,
     counters: Arc<HttpCounters>,
     tls: Option<Arc<Tls>>,
+    notifier: Option<Arc<Notifier>>,
     started_at: Timestamp,
     samples: Mutex<Samples>,
 }
@@ -54,8 +56,13 @@ struct Samples {
 
 impl Health {
     /// Creates the monitor for a server that has just started.
-    pub fn new(opened: Arc<OpenDrive>, counters: Arc<HttpCounters>, tls: Option<Arc<Tls>>) -> Self {
-        Self { started_at: opened.drive.now(), opened, counters, tls, samples: Mutex::default() }
+    pub fn new(
+        opened: Arc<OpenDrive>,
+        counters: Arc<HttpCounters>,
+        tls: Option<Arc<Tls>>,
+        notifier: Option<Arc<Notifier>>,
+    ) -> Self {
+        Self { started_at: opened.drive.now(), opened, counters, tls, notifier, samples: Mutex::default() }
     }
 
     /// Records a sample at the end of each period. Never returns.
@@ -74,17 +81,38 @@ impl Health {
 
     /// Returns the current health report. Blocks.
     pub fn report(&self) -> Result<HealthReport> {
-        let OpenDrive { drive, store, .. } = &*self.opened;
-        let available_bytes = drive.quota().free_bytes()?;
-        let record = drive.catalog().record(RawTable::Settings, LAST_SCRUB)?;
+        let totals = self.totals()?;
+        Ok(HealthReport {
+            started_at: self.started_at,
+            used_bytes: totals.used_bytes,
+            available_bytes: self.opened.drive.quota().free_bytes()?,
+            has_backup: self.opened.backup().is_some(),
+            scrub: self.last_scrub()?,
+            warnings: self.warnings()?,
+            samples: self.samples.lock().with_current(totals),
+        })
+    }
+
+    fn last_scrub(&self) -> Result<Option<ScrubSummary>> {
+        let record = self.opened.drive.catalog().record(RawTable::Settings, LAST_SCRUB)?;
         let mut scrub: Option<ScrubSummary> = record.and_then(|record| serde_json::from_slice(&record).ok());
         if let Some(scrub) = &mut scrub
-            && !store.has_quarantined()?
+            && scrub.damaged_files > 0
+            && !self.opened.store.has_quarantined()?
         {
             // Devices or users have since replaced the damaged chunks.
             scrub.damaged_files = 0;
             scrub.damaged.clear();
         }
+        Ok(scrub)
+    }
+
+    /// Returns the current warnings, most urgent first. Blocks.
+    pub fn warnings(&self) -> Result<Vec<HealthWarning>> {
+        let OpenDrive { drive, store, .. } = &*self.opened;
+        let available_bytes = drive.quota().free_bytes()?;
+        let scrub = self.last_scrub()?;
+        let notify_error = self.notifier.as_ref().and_then(|notifier| notifier.last_error());
         let certificate = self.tls.as_ref().and_then(|tls| tls.validity());
         let now = drive.now();
         // Only warn once renewal is due, because some CAs issue certificates that are valid for just a few
@@ -107,21 +135,9 @@ impl Health {
             (HealthWarning::LowSpace, available_bytes < MIN_FREE_BYTES || is_full),
             (HealthWarning::CertificateExpiring, expires_soon),
             (HealthWarning::LowOpenFileLimit, open_file_limit() < MIN_OPEN_FILES),
+            (HealthWarning::NotifyFailing, notify_error.is_some()),
         ];
-        let warnings =
-            checks.into_iter().filter_map(|(warning, applies)| applies.then_some(warning)).collect();
-        let totals = self.totals()?;
-        let samples = self.samples.lock().with_current(totals);
-        let used_bytes = totals.used_bytes;
-        Ok(HealthReport {
-            started_at: self.started_at,
-            used_bytes,
-            available_bytes,
-            has_backup: self.opened.backup().is_some(),
-            scrub,
-            warnings,
-            samples,
-        })
+        Ok(checks.into_iter().filter_map(|(warning, applies)| applies.then_some(warning)).collect())
     }
 
     /// Returns the totals since startup as a single sample.

@@ -6,6 +6,7 @@ use crate::config::paths::SERVICE_DATA;
 use crate::config::server::ServerSettings;
 use crate::health::Health;
 use crate::metrics::{HttpMetrics, Metrics};
+use crate::notify::Notifier;
 use axum::Router;
 use larder_api_common::{Api, ApiSettings};
 use larder_core::{Error, ErrorKind, Result};
@@ -96,6 +97,7 @@ impl HttpServer {
         socket: TcpSocket,
         metrics: Metrics,
         admin_password: Option<String>,
+        notifier: Option<Arc<Notifier>>,
     ) -> Result<Self> {
         let drive = &metrics.opened.drive.clone();
         let tls = metrics.tls.clone();
@@ -126,7 +128,7 @@ impl HttpServer {
             ..larder_dav::DavSettings::home(uid, gid, random)
         };
         let user_limiter = Some(user_limiter(limiter.clone(), services.clone()));
-        let health = Arc::new(Health::new(metrics.opened.clone(), counters.clone(), tls.clone()));
+        let health = Arc::new(Health::new(metrics.opened.clone(), counters.clone(), tls.clone(), notifier));
         let guard = Arc::new(guard(http, address, tls.is_some()));
         let api = Api::new(services.clone(), ApiSettings { budget, ..ApiSettings::new(random) })?;
         let deps = RestDeps { user_limiter, health: Some(health_source(&health)), rooms: http.rooms.clone() };

@@ -19,6 +19,7 @@
 //! - [`backup`] sets up backups and restores from them, and [`cluster`] runs a server in a high-availability
 //!   cluster.
 //! - [`export`] writes the files of a data directory out as plain files.
+//! - [`health`] collects a server's warnings, and [`notify`] tells the operator about them.
 //! - [`process`], [`background`], [`signals`], [`ready`] and [`sd_notify`] integrate with the operating
 //!   system and systemd.
 //!
@@ -62,6 +63,7 @@ pub mod health;
 pub mod http_server;
 mod maintenance;
 mod metrics;
+pub mod notify;
 pub mod process;
 pub mod random;
 pub mod ready;

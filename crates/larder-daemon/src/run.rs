@@ -15,6 +15,7 @@ use crate::control::{client, rest, server};
 use crate::drive::mounts::{Mounts, create_mount_point, remount_dead_mounts, warn_about_dead_mounts};
 use crate::drive::open_drive::OpenDrive;
 use crate::metrics::Metrics;
+use crate::notify::{self, Notifier};
 use larder_core::{Error, ErrorKind, Result};
 use larder_drive::{Stoppable, Worker};
 use larder_server::listener::HttpListener;
@@ -130,9 +131,11 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
     let mounts = Mounts::new(rest::handle_mount_request);
     let requests = mounts.request_metrics().clone();
     let metrics = Metrics { opened: opened.clone(), mounts: requests, http: None, tls: tls.clone() };
+    let notifier = plan.http.as_ref().and_then(|http| http.notify.clone()).map(Notifier::new);
     let (http_server, metrics) = match plan.http.as_ref().zip(socket) {
         Some((http, socket)) => {
-            let mut http_server = HttpServer::open(http, socket, metrics, plan.admin_password)?;
+            let mut http_server =
+                HttpServer::open(http, socket, metrics, plan.admin_password, notifier.clone())?;
             opened.services()?.audit().record_settings(&audited_settings(&plan.store, http));
             ready.generated_password = http_server.generated_password.take();
             ready.url = Some(http_server.url.clone());
@@ -163,6 +166,7 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
         public_url: ready.public_url.clone(),
         tls: tls.clone(),
         limiter: http_server.as_ref().map(|http_server| http_server.limiter.clone()),
+        notifier,
         mounts,
         is_mount_only: !is_server && !publishes,
         metrics,
@@ -175,7 +179,7 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
             _ => warn_about_dead_mounts(&data),
         };
     let _ = tokio::task::spawn_blocking(recover_mounts).await;
-    let tasks = Tasks::start(http_server, socket, handler.clone());
+    let tasks = Tasks::start(http_server, socket, handler.clone(), &ready.command_prefix);
     ready.announce(plan.json)?;
     Ok(Daemon { handler, tasks, tls })
 }
@@ -225,11 +229,23 @@ struct Tasks {
 }
 
 impl Tasks {
-    fn start(http_server: Option<HttpServer>, socket: UnixListener, handler: Arc<RequestHandler>) -> Self {
+    fn start(
+        http_server: Option<HttpServer>,
+        socket: UnixListener,
+        handler: Arc<RequestHandler>,
+        command_prefix: &str,
+    ) -> Self {
         let (stop, stopped) = watch::channel(false);
         let commands = tokio::spawn(server::run(socket, handler.clone(), stopped.clone()));
         let counts = http_server.as_ref().map(|http_server| &http_server.counters);
         let mut background = maintenance::start(&handler, counts);
+        if let Some((http_server, notifier)) = http_server.as_ref().zip(handler.notifier())
+            && let Ok(services) = handler.opened().services()
+        {
+            let health = http_server.health.clone();
+            let warnings = Arc::new(move || health.warnings());
+            background.extend(notify::watch::start(notifier, services, warnings, command_prefix));
+        }
         if let Some(period) = sd_notify::watchdog_period() {
             background.push(tokio::spawn(watchdog(period, handler)));
         }

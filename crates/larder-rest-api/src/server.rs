@@ -167,6 +167,7 @@ fn warning() -> ObjectBuilder {
         "low_space",
         "certificate_expiring",
         "low_open_file_limit",
+        "notify_failing",
     ])
 }
 
@@ -189,6 +190,7 @@ mod tests {
             LowSpace,
             CertificateExpiring,
             LowOpenFileLimit,
+            NotifyFailing,
         ];
         assert_eq!(serde_json::json!(warning().build())["enum"], serde_json::json!(all));
     }

@@ -138,6 +138,17 @@ pub fn remove_stale(folder: &Path, is_current: &dyn Fn(ThumbnailKey) -> bool) ->
     ThumbnailCache::new(folder.to_owned()).retain(&is_kept).map_err(|e| Error::io("removing thumbnails", e))
 }
 
+/// Generates a thumbnail of a built-in image, to check that this process can run the sandboxed decoder.
+///
+/// # Errors
+/// `Unavailable` if the decoder cannot run or produces no thumbnail; errors from starting it.
+pub fn self_test() -> Result<()> {
+    const ONE_PIXEL_GIF: &[u8] =
+        b"GIF89a\x01\0\x01\0\x80\0\0\0\0\0\xff\xff\xff,\0\0\0\0\x01\0\x01\0\0\x02\x02\x44\x01\0;";
+    let thumbnail = process::generate(ThumbnailSize::Row, |input| process::write(ONE_PIXEL_GIF, input))?;
+    thumbnail.map(drop).ok_or_else(|| Error::unavailable("the thumbnail decoder failed on a valid image"))
+}
+
 /// The content of a file to generate a thumbnail for.
 pub trait ThumbnailSource {
     /// Returns the key under which the thumbnail is cached.

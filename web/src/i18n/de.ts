@@ -446,6 +446,10 @@ export const features: FeatureTexts = {
         "Der Server darf zu wenige Dateien öffnen",
         "Erhöhe die Grenze mit `ulimit -n 65536` oder `LimitNOFILE=65536`, und starte ihn neu.",
       ],
+      notify_failing: [
+        "Benachrichtigungen werden nicht zugestellt",
+        "`larder doctor` zeigt den Fehler. Behebe ihn, und sende mit `larder admin notify` eine Testnachricht.",
+      ],
     },
   },
 

@@ -449,6 +449,10 @@ export const features = {
         "The server’s open file limit is too low",
         "Raise the limit with `ulimit -n 65536` or `LimitNOFILE=65536`, then restart the server.",
       ],
+      notify_failing: [
+        "Notifications are not being delivered",
+        "`larder doctor` shows the error. Fix it, then send a test message with `larder admin notify`.",
+      ],
     } satisfies Record<Schemas["ServerStatus"]["warnings"][number], [problem: string, advice: string]>,
   },
 

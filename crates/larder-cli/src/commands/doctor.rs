@@ -7,15 +7,16 @@ use crate::escape;
 use crate::output::{self, count, size};
 use crate::systemd::{SERVICE, Unit};
 use clap::Args;
-use larder_core::{ErrorKind, Result};
+use larder_core::{ErrorCode, ErrorKind, Result};
 use larder_daemon::backup::status::{BackupResponse, is_disk_full};
 use larder_daemon::config::StoreSettings;
 use larder_daemon::config::backup_record::BackupRecord;
 use larder_daemon::config::data_directory::{ORIGIN_FILE, contains_drive};
 use larder_daemon::config::paths::SERVICE_DATA;
 use larder_daemon::control::client;
+use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::server::{connect, socket_path};
-use larder_daemon::control::status::StatusResponse;
+use larder_daemon::control::status::{NotifyStatus, StatusResponse};
 use larder_daemon::drive::instance_lock;
 use larder_daemon::drive::mount_table;
 use larder_daemon::drive::open_drive::OpenDrive;
@@ -67,10 +68,13 @@ fn check(context: &CliContext) -> Result<Vec<Finding>> {
         ok: !message.contains(instance_lock::BLOCKED_PREFIX),
         message,
     }));
-    if let Ok(Some(status)) = client::status(settings) {
+    let status = client::status(settings).ok().flatten();
+    findings.extend(check_thumbnails(settings, status.as_ref().is_some_and(|status| status.url.is_some())));
+    if let Some(status) = status {
         findings.extend(check_unstored_files(status.not_stored));
         findings.extend(check_missing_segments(status.missing_segments));
         findings.extend(status.backup.as_ref().map(backup));
+        findings.extend(status.notify.map(check_notifications));
     }
     findings.extend(suggest_backup(data));
     let mut mounts = mount_table::topmost()?;
@@ -207,6 +211,32 @@ fn backup(backup: &BackupResponse) -> Finding {
         ok: backup.is_healthy(),
         message: format!("{}; {}", summary(backup), size_and_cost(backup)),
     }
+}
+
+fn check_notifications(status: NotifyStatus) -> Finding {
+    let message = match &status.error {
+        Some(error) => format!("{error}: fix this, then run `larder admin notify` to send a test message"),
+        None => format!("messages go to {}", status.target),
+    };
+    Finding { check: "notify", ok: status.error.is_none(), message }
+}
+
+/// Generates a thumbnail, unless this machine has no drive of its own. A running server does this itself,
+/// because systemd or a container may restrict it more than this command.
+fn check_thumbnails(settings: &StoreSettings, is_served: bool) -> Option<Finding> {
+    let result = if is_served {
+        client::send_to_running(settings, &ControlRequest::TestThumbnails).transpose()?.map(drop)
+    } else if contains_drive(&settings.data) && !settings.data.join(ORIGIN_FILE).exists() {
+        larder_thumbnails::self_test()
+    } else {
+        return None;
+    };
+    let message = match &result {
+        Ok(()) => "the sandboxed decoder works".to_owned(),
+        Err(error) if error.code() == ErrorCode::UnknownCommand => return None,
+        Err(error) => format!("{error}: allow the server to use seccomp, as the packaged systemd unit does"),
+    };
+    Some(Finding { check: "thumbnails", ok: result.is_ok(), message })
 }
 
 /// Mentions that a drive has no backup, unless it only mirrors a server. This is not a failure, because the

@@ -17,6 +17,7 @@ pub mod login;
 pub mod logout;
 pub mod manifest;
 pub mod mount;
+pub mod notify;
 pub mod pause;
 pub mod publish;
 pub mod push;

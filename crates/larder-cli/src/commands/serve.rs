@@ -13,6 +13,7 @@ use larder_daemon::control::client;
 use larder_daemon::control::status::StatusResponse;
 use larder_daemon::drive::instance_lock;
 use larder_daemon::http_server;
+use larder_daemon::notify::shell_quote;
 use larder_daemon::remote::project_url::ProjectUrl;
 use larder_daemon::run::{DaemonPlan, MountPlan, run};
 use std::path::Path;
@@ -108,7 +109,7 @@ fn command_prefix(store: &StoreSettings) -> String {
         // The system service is managed as root.
         _ if store.data == Path::new(SERVICE_DATA) => "sudo larder".into(),
         _ if is_default => "larder".into(),
-        data => format!("larder --data {data}"),
+        data => format!("larder --data {}", shell_quote(&data.to_string())),
     }
 }
 

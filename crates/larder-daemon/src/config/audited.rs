@@ -45,6 +45,7 @@ pub fn audited_settings(store: &StoreSettings, server: &ServerSettings) -> BTree
         ("room-bandwidth", text_or_empty(server.rooms.bandwidth)),
         ("room-file-max", text_or_empty(server.rooms.max_file_bytes)),
         ("room-types", server.rooms.types.to_string()),
+        ("notify", text_or_empty(server.notify.as_ref())),
         ("history-days", (store.history_ns / DAY_NS).to_string()),
         ("audit-days", (store.audit_ns / DAY_NS).to_string()),
     ])

@@ -93,6 +93,7 @@ struct ConfigFile {
     restore_from: Option<String>,
     take_over: Option<bool>,
     cluster: Option<String>,
+    notify: Option<String>,
     encryption_key: Option<PathBuf>,
     history_days: Option<u32>,
     audit_days: Option<u32>,

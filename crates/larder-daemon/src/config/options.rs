@@ -187,6 +187,11 @@ pub struct ServerOptions {
     #[arg(long, env = "LARDER_CLUSTER", value_name = "URL", hide_env_values = true)]
     #[arg(help_heading = "High availability")]
     pub cluster: Option<String>,
+    /// URL or shell command that receives a message when a health warning begins or ends, and when someone
+    /// replaces or deletes many old files
+    #[arg(long, env = "LARDER_NOTIFY", value_name = "URL|COMMAND", hide_env_values = true)]
+    #[arg(help_heading = "Monitoring")]
+    pub notify: Option<String>,
     /// Run in the background once ready
     #[arg(long, help_heading = None::<&str>)]
     pub daemon: bool,

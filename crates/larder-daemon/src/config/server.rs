@@ -2,6 +2,7 @@
 
 use super::options::{DEFAULT_PORT, ServerOptions, parse_listen_address};
 use super::{Config, check_range};
+use crate::notify::NotifyTarget;
 use larder_core::{Error, Result};
 use larder_policy::{Direction, Rate, Timetable, parse_size};
 use larder_rooms::{RoomLimits, RoomTimeouts};
@@ -58,6 +59,8 @@ pub struct ServerSettings {
     pub uploads: UploadSettings,
     /// Limits for rooms.
     pub rooms: RoomLimits,
+    /// Where notifications go, if anywhere.
+    pub notify: Option<NotifyTarget>,
 }
 
 impl Config {
@@ -98,7 +101,14 @@ impl Config {
             client_timeout: self.client_timeout(options)?,
             uploads: self.uploads(options)?,
             rooms: self.rooms(options)?,
+            notify: self.notify(options)?,
         })
+    }
+
+    fn notify(&self, options: &ServerOptions) -> Result<Option<NotifyTarget>> {
+        let text = options.notify.as_deref().or(self.file.notify.as_deref()).unwrap_or_default();
+        let origin = self.origin(options.notify.is_some(), "notify");
+        NotifyTarget::parse(text).map_err(|error| Error::invalid(format!("{origin}: {error}")))
     }
 
     fn client_timeout(&self, options: &ServerOptions) -> Result<Duration> {

@@ -15,6 +15,7 @@ use crate::drive::mounts::Mounts;
 use crate::drive::open_drive::OpenDrive;
 use crate::health;
 use crate::metrics::Metrics;
+use crate::notify::Notifier;
 use larder_core::{DrivePath, Error, Result};
 use larder_drive::maintenance::TaskProgress;
 use larder_drive::{Audience, Drive, Stoppable};
@@ -40,6 +41,8 @@ pub struct DaemonDeps {
     pub tls: Option<Arc<Tls>>,
     /// The bandwidth limiter, if the process is listening.
     pub limiter: Option<Arc<Limiter>>,
+    /// The notifier, if the process is a server with a `notify` setting.
+    pub notifier: Option<Arc<Notifier>>,
     /// The FUSE mounts served by this process.
     pub mounts: Mounts,
     /// True if the process only serves mounts, and therefore exits when the last one is unmounted.
@@ -80,6 +83,11 @@ impl RequestHandler {
     /// Returns the daemon's components, or `None` if this is not a long-running process.
     pub fn daemon(&self) -> Option<&DaemonDeps> {
         self.daemon.as_ref()
+    }
+
+    /// Returns the notifier, if this is a server with a `notify` setting.
+    pub fn notifier(&self) -> Option<&Arc<Notifier>> {
+        self.daemon.as_ref()?.notifier.as_ref()
     }
 
     /// Returns the open drive with its store.
@@ -134,6 +142,10 @@ impl RequestHandler {
             ControlRequest::Why { path } => encode(residency::why(opened, &DrivePath::parse(path)?)),
             ControlRequest::Free { path } => encode(residency::free(opened, &DrivePath::parse(path)?)),
             ControlRequest::Metrics => encode(self.metrics()),
+            ControlRequest::TestNotification => {
+                encode(self.test_notification().map(|()| self.notify_status()))
+            }
+            ControlRequest::TestThumbnails => encode(larder_thumbnails::self_test()),
             ControlRequest::Limit { who, limits, link } => encode(self.update_limits(who, &limits, link)),
             ControlRequest::Mount { source, dir, options, policy } => {
                 encode(self.mount(source, dir, &options, policy))
@@ -173,6 +185,15 @@ impl RequestHandler {
             }
             StoreRequest::Stats => encode(store::stats(maintenance)),
         }
+    }
+
+    fn test_notification(&self) -> Result<()> {
+        let Some(notifier) = self.notifier() else {
+            return Err(Error::invalid("the server has no `notify` setting")
+                .with_hint("restart it with `--notify URL` or `--notify COMMAND`"));
+        };
+        let hint = "check the `notify` setting; the server's log has the error output of a command";
+        notifier.send_test().map_err(|error| error.with_hint(hint))
     }
 
     fn metrics(&self) -> Result<String> {

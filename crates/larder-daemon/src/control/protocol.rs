@@ -42,6 +42,10 @@ pub enum ControlRequest {
     },
     /// Return the process's metrics in the Prometheus text format.
     Metrics,
+    /// Send a test message to the server's `notify` target.
+    TestNotification,
+    /// Check that this process can generate thumbnails.
+    TestThumbnails,
     /// Show local changes that have not been sent to the server yet.
     Push {
         /// How long to wait for all changes to be sent, in milliseconds.

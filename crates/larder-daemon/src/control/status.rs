@@ -84,11 +84,24 @@ pub struct StatusResponse {
     /// The status of the drive's backup, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupResponse>,
+    /// The state of notifications, if the server has a `notify` setting.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub notify: Option<NotifyStatus>,
     /// The bandwidth limits.
     pub limits: LimitsResponse,
     /// The status of a mirror's fetches.
     #[serde(flatten)]
     pub transfers: Option<Transfers>,
+}
+
+/// The state of a server's notifications. It contains no secrets.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NotifyStatus {
+    /// Where messages go, as shown to users.
+    pub target: String,
+    /// The error from the last attempt to deliver a message, if it failed.
+    pub error: Option<String>,
 }
 
 /// The server that a mirror syncs with. If it is unreachable, the reason is in the `limits` field of the
@@ -272,9 +285,15 @@ impl RequestHandler {
             not_stored: self.not_stored(),
             missing_segments: self.opened().store.missing_segments(),
             backup: BackupResponse::read(self.opened()),
+            notify: self.notify_status(),
             limits: self.limits(None)?,
             transfers: fetches::transfers(self.drive(), NodeId::ROOT),
         })
+    }
+
+    pub(super) fn notify_status(&self) -> Option<NotifyStatus> {
+        let notifier = self.notifier()?;
+        Some(NotifyStatus { target: notifier.target().to_string(), error: notifier.last_error() })
     }
 
     /// Returns the files that could not be stored, with reasons, or `None` if there are none.

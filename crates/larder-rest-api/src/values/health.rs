@@ -70,6 +70,8 @@ pub enum HealthWarning {
     CertificateExpiring,
     /// The process's open file limit is too low.
     LowOpenFileLimit,
+    /// The last attempt to deliver a notification failed.
+    NotifyFailing,
 }
 
 /// A server's activity during one interval.

@@ -90,6 +90,22 @@ fn adoption_does_not_lock_out_other_machines() {
 }
 
 #[test]
+fn adoption_saves_the_notify_setting_where_only_root_can_read_it() {
+    run_script(
+        r#"
+        mkdir -p home/.local/share/larder/segments /etc/larder
+        printf 'LARDER_NOTIFY=old\nAWS_ACCESS_KEY_ID=id\n' > /etc/larder/environment
+        chmod 644 /etc/larder/environment
+        command='mail -s "$USER `date`" a\b'
+        larder up --service --notify "$command"
+        [ "$(stat -c %a /etc/larder/environment)" = 600 ]
+        . /etc/larder/environment
+        [ "$LARDER_NOTIFY $AWS_ACCESS_KEY_ID" = "$command id" ]
+        "#,
+    );
+}
+
+#[test]
 fn drive_replaced_by_a_symlink_is_not_adopted() {
     run_script(
         r#"

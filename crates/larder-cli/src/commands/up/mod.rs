@@ -21,7 +21,7 @@ pub struct UpArgs {
     /// Mount point [default: ~/Larder]
     dir: Option<PathBuf>,
     /// Hand the drive over to the system service, so that it starts at boot. Requires sudo. The drive moves
-    /// to /var/lib/larder, and --listen is saved in the service's configuration
+    /// to /var/lib/larder, and --listen and --notify are saved in the service's configuration
     #[arg(long, conflicts_with = "dir")]
     service: bool,
     /// Serve the drive without mounting it
@@ -47,7 +47,8 @@ impl UpArgs {
                 return Err(Error::invalid("--service cannot be used with --backup or --restore-from")
                     .with_hint(hint));
             }
-            return service::hand_over(context, self.server.listen).map(|()| ExitCode::SUCCESS);
+            return service::hand_over(context, self.server.listen, self.server.notify.as_deref())
+                .map(|()| ExitCode::SUCCESS);
         }
         if self.no_mount {
             return serve(context, &self.server, None);

@@ -13,23 +13,28 @@ use larder_daemon::config::backup_record::{BackupRecord, as_directory};
 use larder_daemon::config::paths::{SERVICE_DATA, contains_drive};
 use larder_daemon::control::client;
 use larder_daemon::control::status::StatusResponse;
+use larder_daemon::notify::NotifyTarget;
 use larder_server::tls::self_signed;
 use serde_json::json;
+use std::fs::Permissions;
 use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The user that the service runs as. See systemd/sysusers.conf.
 const SERVICE_USER: &str = "larder";
+/// The service's environment variables, which only root can read. See systemd/larder.service.
+const ENVIRONMENT_FILE: &str = "/etc/larder/environment";
 
 /// Moves the drive of the user who invoked sudo to the service, then starts the service and enables it at
-/// boot. `listen` is saved in the service's configuration.
+/// boot. `listen` and `notify` are saved in the service's configuration.
 ///
 /// # Errors
 /// `Denied` if not run as root; `NotFound` if there is no drive or no service; `Exists` if the service's
 /// drive already has files; `Invalid` if other machines would lose access; errors from stopping, moving and
 /// starting.
-pub fn hand_over(context: &CliContext, listen: Option<SocketAddr>) -> Result<()> {
+pub fn hand_over(context: &CliContext, listen: Option<SocketAddr>, notify: Option<&str>) -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Err(Error::denied("this requires root: run `sudo larder up --service`"));
     }
@@ -52,6 +57,7 @@ pub fn hand_over(context: &CliContext, listen: Option<SocketAddr>) -> Result<()>
     check_unused(service_data)?;
     check_backup_access(&user_data)?;
     configure(listen, &user_data)?;
+    notify.map_or(Ok(()), save_notify)?;
     service.control(&["stop"])?;
     stop(context, &user_data)?;
     rename_unused(service_data)?;
@@ -98,6 +104,26 @@ fn configure(listen: Option<SocketAddr>, user_data: &Path) -> Result<()> {
     let other_lines: String = text.split_inclusive('\n').filter(|line| !is_listen(line)).collect();
     let text = format!("listen = \"{listen}\"\n{other_lines}");
     std::fs::write(SYSTEM_CONFIG_FILE, text).map_err(|e| Error::io(SYSTEM_CONFIG_FILE, e))
+}
+
+/// Saves `notify` in the service's environment. It may contain a password, and every user can read the
+/// configuration file.
+fn save_notify(notify: &str) -> Result<()> {
+    NotifyTarget::parse(notify).map_err(|error| Error::invalid(format!("--notify: {error}")))?;
+    if !Path::new(ENVIRONMENT_FILE).exists() {
+        run("install", &["-D", "-m", "600", "/dev/null", ENVIRONMENT_FILE])?;
+    }
+    let io_error = |e| Error::io(ENVIRONMENT_FILE, e);
+    std::fs::set_permissions(ENVIRONMENT_FILE, Permissions::from_mode(0o600)).map_err(io_error)?;
+    let text = std::fs::read_to_string(ENVIRONMENT_FILE).map_err(io_error)?;
+    let is_notify = |line: &&str| line.split_once('=').is_some_and(|(key, _)| key.trim() == "LARDER_NOTIFY");
+    let other_lines: String = text.split_inclusive('\n').filter(|line| !is_notify(line)).collect();
+    // Source: EnvironmentFile= in systemd.exec(5).
+    let mut value = notify.trim().to_owned();
+    for special in ['\\', '"', '`', '$'] {
+        value = value.replace(special, &format!("\\{special}"));
+    }
+    std::fs::write(ENVIRONMENT_FILE, format!("LARDER_NOTIFY=\"{value}\"\n{other_lines}")).map_err(io_error)
 }
 
 /// Returns the URL of the running service, which is also the prefix of the links it creates.

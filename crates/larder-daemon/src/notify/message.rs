@@ -1,0 +1,151 @@
+//! The text of notifications.
+//!
+//! A title becomes an HTTP or email header, so it never contains text that users control. No message contains
+//! file names, because messages pass through third parties, and admins may not see every project's files.
+
+use crate::actor::host_name;
+use crate::time::rfc3339;
+use larder_core::Timestamp;
+use larder_core::name_text::sanitize_for_display;
+use larder_policy::bursts::{BURST_FILES, OLD_AFTER_DAYS};
+use larder_policy::debounce::Transition;
+use larder_rest_api::HealthWarning;
+use larder_services::ADMIN;
+use larder_store::catalog::Author;
+
+/// A notification.
+#[derive(Clone, Debug)]
+pub(super) struct Message {
+    /// One line of ASCII text.
+    pub title: String,
+    /// Plain text that ends with a newline.
+    pub body: String,
+}
+
+/// The project in which a burst happened.
+pub(super) struct BurstProject {
+    pub id: String,
+    pub name: String,
+    /// True if the user on whose behalf commands run on the server may change the project's files.
+    pub is_writable: bool,
+}
+
+impl Message {
+    fn new(subject: &str, body: String) -> Self {
+        let host: String = host_name().chars().filter(char::is_ascii_graphic).collect();
+        Self { title: format!("Larder on {host}: {subject}"), body }
+    }
+
+    pub(super) fn test() -> Self {
+        Self::new("test message", "Notifications from this server reach you.\n".to_owned())
+    }
+
+    /// Announces that a warning began or ended at about `at`. `larder` is the prefix for commands.
+    pub(super) fn warning(warning: HealthWarning, change: Transition, at: Timestamp, larder: &str) -> Self {
+        let (problem, advice) = describe(warning, larder);
+        let code = serde_json::json!(warning);
+        let details = format!("Warning: {}\nTime: {}\n", code.as_str().unwrap_or_default(), rfc3339(at));
+        match change {
+            Transition::Began => Self::new(problem, format!("{advice}\n\n{details}")),
+            Transition::Ended => {
+                Self::new(&format!("resolved: {problem}"), format!("This warning has ended.\n\n{details}"))
+            }
+        }
+    }
+
+    /// Reports a burst that began at `since`, with the command that takes it back.
+    pub(super) fn burst(project: &BurstProject, author: &Author, since: Timestamp, larder: &str) -> Self {
+        let since = rfc3339(since);
+        let mut who = format!("User {}", display(author.user.as_deref().unwrap_or("unknown")));
+        if let Some(device) = &author.device {
+            who += &format!(" on device \"{}\"", display(device));
+        }
+        let mut body = format!(
+            "{who} has replaced or deleted at least {BURST_FILES} files in the project \"{}\" since {since}. \
+             Nobody had changed these files for {OLD_AFTER_DAYS} days.\n\n\
+             If this was not intended, stop or revoke the device first. Then run this on the server, which \
+             shows a preview and asks before it changes anything:\n\n",
+            display(&project.name)
+        );
+        if !project.is_writable {
+            body += &format!("  {larder} project member add {} {ADMIN} --role editor\n", project.id);
+        }
+        body += &format!("  {larder} undo {}", project.id);
+        // An empty device name selects the changes that were made without a device.
+        let device = author.device.as_deref().unwrap_or_default();
+        for (flag, name) in [("by", author.user.as_deref()), ("device", Some(device))] {
+            // A name that cannot be shown cannot be copied either. Without it, the undo selects more changes.
+            if let Some(name) = name.filter(|name| display(name) == *name) {
+                body += &format!(" --{flag}={}", shell_quote(name));
+            }
+        }
+        Self::new("many old files were replaced or deleted", format!("{body} --since {since}\n"))
+    }
+}
+
+/// Returns the problem that `warning` stands for, and what to do about it.
+fn describe(warning: HealthWarning, larder: &str) -> (&'static str, String) {
+    let run = |command: &str| format!("For details, run `{larder} {command}`.");
+    match warning {
+        HealthWarning::Replaced => ("another server has taken over the backup", run("backup status")),
+        HealthWarning::RestorePointView => ("this server shows a restore point", run("backup status")),
+        HealthWarning::MissingSegments => ("segments of the log are missing", run("doctor")),
+        HealthWarning::DamagedFiles => ("files are damaged", run("admin scrub")),
+        HealthWarning::BackupDamaged => ("the backup is damaged", run("backup verify --quick")),
+        HealthWarning::IncompleteScrub => ("some data could not be checked", run("admin scrub")),
+        HealthWarning::NotStored => ("some files could not be stored", run("doctor")),
+        HealthWarning::BackupLate => ("the backup is failing or late", run("backup status")),
+        HealthWarning::LowSpace => ("the disk is nearly full", run("doctor")),
+        HealthWarning::CertificateExpiring => ("the certificate expires soon", run("status")),
+        HealthWarning::LowOpenFileLimit => (
+            "the open file limit is too low",
+            "Raise it with `ulimit -n 65536` or LimitNOFILE=, and restart the server.".to_owned(),
+        ),
+        HealthWarning::NotifyFailing => ("notifications are failing", run("doctor")),
+    }
+}
+
+/// Keeps a name on one line, so that it cannot forge a command or end an email early.
+fn display(name: &str) -> String {
+    sanitize_for_display(name).replace(char::is_control, "?")
+}
+
+/// Quotes `word` so that a shell passes it on unchanged.
+pub fn shell_quote(word: &str) -> String {
+    let is_plain = |character: char| character.is_ascii_alphanumeric() || "._-@/".contains(character);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.to_owned();
+    }
+    // Backslashes go outside the quotes too, because fish interprets them inside.
+    format!("'{}'", word.replace('\\', "\0").replace('\'', r"'\''").replace('\0', r"'\\'"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn burst(device: &str) -> Message {
+        let project = BurstProject { id: "1f".into(), name: "a\n.\nb".into(), is_writable: false };
+        let author = Author { user: Some("-ben".into()), device: Some(device.into()) };
+        Message::burst(&project, &author, Timestamp(5), "printf '%s\\n'")
+    }
+
+    #[test]
+    fn names_reach_the_command_unchanged_and_never_the_title() {
+        for device in ["", "laptop", "Ben's $(exit) `exit` \"é\" \\'; exit #"] {
+            let message = burst(device);
+            assert_eq!(message.title, burst("other").title);
+            let command = message.body.lines().last().expect("the body is not empty");
+            let shell = std::process::Command::new("sh").args(["-c", command]).output().expect("sh runs");
+            let expected = format!("undo\n1f\n--by=-ben\n--device={device}\n--since\n1970-01-01T00:00:00Z\n");
+            assert_eq!(String::from_utf8_lossy(&shell.stdout), expected);
+        }
+    }
+
+    #[test]
+    fn names_cannot_add_lines() {
+        let body = burst("a\n.\r\u{85}b").body;
+        assert_eq!(body.matches(char::is_control).count(), 6, "{body}");
+        assert!(body.contains(" project member add 1f admin ") && !body.contains("--device"), "{body}");
+    }
+}
