@@ -65,6 +65,8 @@ pub(crate) struct CallOptions {
     pub(crate) is_background: bool,
     /// The response is a long-lived stream with little data.
     pub(crate) is_long_lived: bool,
+    /// Shortens the time that the server has to start its response.
+    pub(crate) deadline: Option<Duration>,
 }
 
 /// A request to the server. The default is a GET without a body.
@@ -202,7 +204,7 @@ impl ApiClient {
         )
     }
 
-    fn json_with_options<T: DeserializeOwned>(
+    pub(crate) fn json_with_options<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
@@ -322,8 +324,9 @@ impl ApiClient {
         let request = request.body(RequestBody::new(body)).map_err(|e| self.server.invalid_url(e))?;
         let mut response = self.http.send(request);
         let mut last_progress = 0;
+        let timeout = options.deadline.unwrap_or(Duration::MAX).min(CONNECT_TIMEOUT + RESPONSE_TIMEOUT);
         let response = loop {
-            match tokio::time::timeout(CONNECT_TIMEOUT + RESPONSE_TIMEOUT, &mut response).await {
+            match tokio::time::timeout(timeout, &mut response).await {
                 Ok(response) => break response.map_err(|e| self.server.unreachable(e))?,
                 Err(_) if upload_progress.is_progressing(&mut last_progress) => {}
                 Err(_) => {

@@ -1,7 +1,7 @@
 //! Implements [`Origin`] over HTTP. Source: crates/larder-device-proto/PROTOCOL.md.
 
 use crate::chunk_connection::{ChunkConnections, ChunkFetch};
-use crate::connection::ApiClient;
+use crate::connection::{ApiClient, CallOptions};
 use crate::known_hosts::KnownHosts;
 use crate::notification_stream::NotificationStream;
 use crate::peers::{FocusedSync, PeerFetch, Peers};
@@ -45,6 +45,8 @@ pub struct HttpOrigin {
     use_sse: AtomicBool,
     /// The id of the notification stream on which the server last requested a status report.
     report_requests: watch::Sender<Option<u64>>,
+    /// See [`HttpOrigin::with_deadline`].
+    deadline: Option<Duration>,
 }
 
 impl HttpOrigin {
@@ -59,7 +61,13 @@ impl HttpOrigin {
             notification_stream: Mutex::new(None),
             use_sse: AtomicBool::new(false),
             report_requests: watch::Sender::default(),
+            deadline: None,
         }
+    }
+
+    /// Shortens how long a lookup or listing waits for an unresponsive server. The default is 30 s.
+    pub fn with_deadline(self, deadline: Duration) -> Self {
+        Self { deadline: Some(deadline), ..self }
     }
 
     /// Returns a receiver for the server's status report requests, each of which carries the id of the
@@ -129,6 +137,11 @@ impl HttpOrigin {
     fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
         self.json(Method::GET, path, Vec::new())
     }
+
+    fn get_with_deadline<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        let options = CallOptions { deadline: self.deadline, ..CallOptions::default() };
+        self.connection.json_with_options(Method::GET, &self.path(path), Vec::new(), options)
+    }
 }
 
 impl Origin for HttpOrigin {
@@ -139,7 +152,8 @@ impl Origin for HttpOrigin {
 
     fn entries(&self, folder: NodeId, after: Option<&Name>, limit: usize) -> Result<FolderPage> {
         let after_param = after.map_or_else(String::new, |name| format!("&after={}", encode_path(&[name])));
-        let page: WirePage = self.get(&format!("/nodes/{folder}/entries?limit={limit}{after_param}"))?;
+        let page: WirePage =
+            self.get_with_deadline(&format!("/nodes/{folder}/entries?limit={limit}{after_param}"))?;
         let entry = |entry: &WireEntry| Ok((parse_name(&entry.name)?, entry.node.decode()?));
         let entries = page.entries.iter().map(entry).collect::<Result<Vec<_>>>()?;
         let is_sorted = entries.is_sorted_by(|a: &(Name, _), b: &(Name, _)| a.0 < b.0);
@@ -154,7 +168,7 @@ impl Origin for HttpOrigin {
 
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {
         let resolved: WireResolvedPath =
-            self.get(&format!("/nodes/{folder}/lookup?path={}", encode_path(&[name])))?;
+            self.get_with_deadline(&format!("/nodes/{folder}/lookup?path={}", encode_path(&[name])))?;
         resolved.entries.first().map(|entry| entry.node.decode()).transpose()
     }
 

@@ -1,7 +1,8 @@
 //! Crawls all folders of a project in the background, so that the mirror knows every name before the device
 //! goes offline. The crawler simply lists folders through the mirror, which fetches whatever is missing.
-//! `follower` starts the crawler and feeds it new folders.
+//! `follower` starts the crawler, and the mirror tells it about new folders.
 
+use crate::Mirror;
 use larder_core::{ErrorKind, NodeId, Result};
 use larder_drive::{Stoppable, Worker};
 use larder_policy::retry::{MAX_SYNC_DELAY, Retry};
@@ -13,7 +14,6 @@ use std::sync::Arc;
 
 /// Crawls the folders of a project on a dedicated thread until stopped.
 pub(crate) struct NamespaceCrawler {
-    shared: Arc<CrawlTask>,
     worker: Worker<CrawlTask>,
 }
 
@@ -36,22 +36,19 @@ struct CrawlState {
 
 impl NamespaceCrawler {
     /// Starts crawling at the root of `mirror`. `jitter` supplies random numbers for the retry backoff.
-    pub(crate) fn start(mirror: Arc<dyn Catalog>, jitter: impl Fn() -> u32 + Send + 'static) -> Result<Self> {
+    pub(crate) fn start(mirror: &Arc<Mirror>, jitter: impl Fn() -> u32 + Send + 'static) -> Result<Self> {
         let state =
             Mutex::new(CrawlState { folders: VecDeque::from([NodeId::ROOT]), ..CrawlState::default() });
-        let shared = Arc::new(CrawlTask { mirror, state, changed: Condvar::new() });
+        let shared = Arc::new(CrawlTask { mirror: mirror.clone(), state, changed: Condvar::new() });
+        // The task owns the mirror, so a strong reference would form a cycle.
+        let task = Arc::downgrade(&shared);
+        mirror.set_change_listener(Box::new(move |changes| {
+            if let Some(task) = task.upgrade() {
+                task.add_folders(changes);
+            }
+        }));
         let worker = Worker::spawn("larder-walk", &shared, move |shared: &CrawlTask| shared.run(jitter))?;
-        Ok(Self { shared, worker })
-    }
-
-    /// Queues the new folders among `changes`.
-    pub(crate) fn add_folders(&self, changes: &[CatalogChange]) {
-        let new_nodes = changes.iter().filter_map(|change| match change {
-            CatalogChange::Linked { node, .. } => Some(*node),
-            _ => None,
-        });
-        self.shared.state.lock().folders.extend(new_nodes);
-        self.shared.changed.notify_all();
+        Ok(Self { worker })
     }
 
     /// Stops the thread. The caller must abort any server request in progress.
@@ -68,6 +65,16 @@ impl Stoppable for CrawlTask {
 }
 
 impl CrawlTask {
+    /// Queues the new folders among `changes`.
+    fn add_folders(&self, changes: &[CatalogChange]) {
+        let new_nodes = changes.iter().filter_map(|change| match change {
+            CatalogChange::Linked { node, .. } => Some(*node),
+            _ => None,
+        });
+        self.state.lock().folders.extend(new_nodes);
+        self.changed.notify_all();
+    }
+
     fn run(&self, jitter: impl Fn() -> u32) {
         let mut retry = Retry::new(MAX_SYNC_DELAY);
         while let Some(folder) = self.next_folder() {

@@ -52,7 +52,7 @@ impl FeedFollower {
     pub fn start(deps: SyncDeps) -> Result<Self> {
         let SyncDeps { drive, mirror, origin, .. } = deps;
         let random = drive.clone();
-        let crawler = NamespaceCrawler::start(mirror.clone(), move || random.jitter())?;
+        let crawler = NamespaceCrawler::start(&mirror, move || random.jitter())?;
         let disconnects = AtomicU64::new(0);
         let shared = Arc::new(FollowTask {
             drive,
@@ -160,7 +160,7 @@ impl FollowTask {
     /// device knows may now refer to different rules.
     fn follow(&self, has_rules: bool) -> Result<()> {
         let _span = tracing::debug_span!("follow").entered();
-        catch_up(&self.drive, &self.mirror, |changes| self.crawler.add_folders(changes))?;
+        catch_up(&self.drive, &self.mirror)?;
         *self.synced_at.lock() = Some(self.drive.now());
         if !has_rules {
             self.refresh_rules()?;
@@ -205,13 +205,11 @@ impl FollowTask {
     }
 }
 
-/// Applies all pending changes from the server, calling `on_commit` with the changes of each commit. Commits
-/// made before an error are kept.
-pub fn catch_up(drive: &Drive, mirror: &Mirror, on_commit: impl Fn(&[CatalogChange])) -> Result<()> {
+/// Applies all pending changes from the server. Commits made before an error are kept.
+pub fn catch_up(drive: &Drive, mirror: &Mirror) -> Result<()> {
     loop {
         match mirror.follow(CHANGES_PER_COMMIT) {
-            Ok((changes, more)) => {
-                on_commit(&changes);
+            Ok((_, more)) => {
                 if !more {
                     drive.quota().set_server_space(mirror.space());
                     return Ok(());
@@ -222,10 +220,7 @@ pub fn catch_up(drive: &Drive, mirror: &Mirror, on_commit: impl Fn(&[CatalogChan
                     "the change feed no longer reaches back to the cursor; reconciling everything"
                 );
                 let mut unlinked = HashSet::new();
-                let outcome = mirror.reconcile(|changes| {
-                    on_commit(changes);
-                    track_unlinked(&mut unlinked, changes);
-                });
+                let outcome = mirror.reconcile(|changes| track_unlinked(&mut unlinked, changes));
                 report_removed(mirror, &unlinked);
                 outcome?;
             }

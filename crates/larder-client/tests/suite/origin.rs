@@ -409,3 +409,17 @@ fn renewed_tokens_are_used_for_later_requests() {
         assert!(!lookup(&origin).expect("response is valid"));
     });
 }
+
+#[test]
+fn lookups_and_listings_wait_only_until_the_deadline() {
+    // The kernel accepts connections, but nothing ever responds.
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let server = format!("http://{}", listener.local_addr().expect("the address is bound"));
+    let connection = ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts");
+    let origin = HttpOrigin::new(connection, "home").with_deadline(Duration::from_millis(10));
+    let started = std::time::Instant::now();
+    for result in [lookup(&origin).map(drop), origin.entries(NodeId::ROOT, None, 1).map(drop)] {
+        assert_eq!(result.map_err(|error| error.kind()), Err(ErrorKind::Unavailable));
+    }
+    assert!(started.elapsed() < Duration::from_secs(30), "a request waited for the default timeout");
+}

@@ -97,14 +97,16 @@ impl RemoteSession {
         });
         let limiter_worker = limiter.spawn()?;
         let meter = BandwidthMeter::new(limiter.root().clone(), limiter.accounts().clone());
-        let http = Arc::new(server.origin(project_url.stable_id(), Arc::new(meter))?);
+        let deadline = settings.fetch.deadline;
+        let http = Arc::new(server.origin(project_url.stable_id(), Arc::new(meter))?.with_deadline(deadline));
         http.set_network_mode(mode);
         let counted = Arc::new(CountedOrigin::new(http.clone()));
         let origin: Arc<dyn Origin> = counted.clone();
         let mut run_id = [0; 8];
         (deps.random)(&mut run_id);
         let run_id = u64::from_be_bytes(run_id);
-        let mirror = Arc::new(Mirror::open(local_catalog, origin.clone(), || Clock::system().now(), run_id)?);
+        let mirror = Mirror::open(local_catalog, origin.clone(), || Clock::system().now(), run_id)?;
+        let mirror = Arc::new(mirror.with_deadline(deadline));
         let placements = Arc::new(Placements::load(&*deps.catalog)?);
         let catalog = Arc::new(FilteredCatalog::new(mirror.clone(), placements.clone()));
         let deps = DriveDeps { catalog, ..deps };

@@ -24,9 +24,12 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 /// Entries per request.
 const PAGE_SIZE: usize = 1024;
+
+type ChangeListener = Box<dyn Fn(&[CatalogChange]) + Send + Sync>;
 
 /// A catalog that combines a local catalog with the server that it mirrors.
 pub struct Mirror {
@@ -54,6 +57,7 @@ pub struct Mirror {
     /// A random id for this session of the mirror.
     pub(super) session_id: u64,
     pub(super) on_queued: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    on_changed: OnceLock<ChangeListener>,
     /// The project's quota usage, as of the last feed page.
     pub(super) space: Mutex<Option<QuotaSpace>>,
 }
@@ -85,6 +89,7 @@ impl Mirror {
             ids: None,
             session_id,
             on_queued: OnceLock::new(),
+            on_changed: OnceLock::new(),
             space: Mutex::default(),
         };
         if mirror.local().record(RawTable::Mirror, CURSOR)?.is_none() {
@@ -100,6 +105,17 @@ impl Mirror {
         mirror.store.edit(now(), Durability::Power, |txn| outbox::start_session(txn, session_id))?;
         mirror.ids = mirror.reserve_ids()?;
         Ok(mirror)
+    }
+
+    /// Shortens how long a lookup or listing waits for another caller's request about the same folder.
+    pub fn with_deadline(self, deadline: Duration) -> Self {
+        Self { single_flight: SingleFlight::with_deadline(deadline), ..self }
+    }
+
+    /// Registers `listener`, which is called with the changes that server state causes, unless a lookup or
+    /// listing fetched that state. It can come from the feed, a push, a conflict or reconciliation.
+    pub(crate) fn set_change_listener(&self, listener: ChangeListener) {
+        self.on_changed.get_or_init(|| listener);
     }
 
     /// Returns the local catalog, which never contacts the server.
@@ -150,11 +166,15 @@ impl Mirror {
             })?;
             Ok(if request.is_some() { self.single_flight.filter_observed(changes) } else { changes })
         };
-        match self.drive.get().and_then(Weak::upgrade) {
+        let changes = match self.drive.get().and_then(Weak::upgrade) {
             Some(drive) if request.is_some() => drive.commits().store_server_state(commit),
             Some(drive) => drive.commits().store_and_show_server_state(commit),
             None => commit((self.now)()),
+        }?;
+        if let Some(notify) = self.on_changed.get().filter(|_| request.is_none()) {
+            notify(&changes);
         }
+        Ok(changes)
     }
 
     /// Queries the server about `folder`, one caller at a time (single-flight). Other callers wait and then

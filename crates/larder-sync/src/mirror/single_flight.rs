@@ -8,8 +8,8 @@ use parking_lot::{Condvar, Mutex};
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-/// How long a caller waits for other requests about the same folder.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest time that a caller waits for other requests about the same folder.
+const MAX_WAIT: Duration = Duration::from_secs(30);
 /// Maximum number of negative lookups tracked. Beyond this, callers are notified of every new name.
 const MAX_MISSES: usize = 65_536;
 /// Maximum number of names and nodes tracked per request. If the feed reports more, the response counts as
@@ -59,10 +59,16 @@ impl FlightState {
 }
 
 /// The requests in progress, at most one per folder.
-#[derive(Default)]
 pub(super) struct SingleFlight {
     state: Mutex<FlightState>,
     finished: Condvar,
+    max_wait: Duration,
+}
+
+impl Default for SingleFlight {
+    fn default() -> Self {
+        Self::with_deadline(MAX_WAIT)
+    }
 }
 
 /// The exclusive right to query a folder. Dropping it admits the next caller.
@@ -72,6 +78,11 @@ pub(super) struct FlightGuard<'a> {
 }
 
 impl SingleFlight {
+    /// Creates an instance whose callers wait for up to `deadline`, or [`MAX_WAIT`] if that is shorter.
+    pub(super) fn with_deadline(deadline: Duration) -> Self {
+        Self { state: Mutex::default(), finished: Condvar::new(), max_wait: deadline.min(MAX_WAIT) }
+    }
+
     /// Waits until no other caller is querying `folder`.
     ///
     /// # Errors
@@ -79,7 +90,7 @@ impl SingleFlight {
     pub(super) fn acquire(&self, folder: NodeId) -> Result<FlightGuard<'_>> {
         let mut state = self.state.lock();
         let is_in_flight = |state: &mut FlightState| state.folders.contains_key(&folder);
-        if self.finished.wait_while_for(&mut state, is_in_flight, WAIT_TIMEOUT).timed_out() {
+        if self.finished.wait_while_for(&mut state, is_in_flight, self.max_wait).timed_out() {
             return Err(Error::unavailable("the server did not respond in time"));
         }
         state.folders.insert(folder, FeedReports::default());
@@ -185,6 +196,15 @@ impl Drop for FlightGuard<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn waiting_for_another_caller_ends_at_the_deadline() {
+        let single_flight = SingleFlight::with_deadline(Duration::from_millis(1));
+        let _flight = single_flight.acquire(NodeId::ROOT).expect("no other caller is querying the folder");
+        let started = std::time::Instant::now();
+        assert!(single_flight.acquire(NodeId::ROOT).is_err());
+        assert!(started.elapsed() < MAX_WAIT);
+    }
 
     #[test]
     fn response_is_superseded_after_too_many_changes() {

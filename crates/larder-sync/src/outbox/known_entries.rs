@@ -67,6 +67,15 @@ pub(super) fn mark_outdated(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
     }
 }
 
+/// Records that a folder has replaced one that this device created. The folder that it replaced could be used
+/// offline, so until it is listed, it counts as known while the server is unreachable.
+pub(super) fn mark_merged(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
+    match txn.record(RawTable::Mirror, &keys::node_record(folder))?.as_deref() {
+        Some(ALL_NAMES) => Ok(()),
+        _ => txn.apply(KnownEntries::Outdated.record(folder)),
+    }
+}
+
 /// Records that all names in a folder are known, because this device has just created it.
 pub(super) fn mark_fully_known(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
     txn.apply(KnownEntries::All.record(folder))

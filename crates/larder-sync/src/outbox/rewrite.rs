@@ -245,6 +245,7 @@ fn move_queued(txn: &mut Txn<'_>, number: u64, node: NodeId, [from, to]: [Locati
 fn merge_queued(txn: &mut Txn<'_>, number: u64, from: NodeId, to: NodeWithXattrs) -> Result<()> {
     let id = to.node.id;
     server_state::apply_node(txn, to, true)?;
+    known_entries::mark_merged(txn, id)?;
     let mut later = LaterEntries::touching(from, number, txn)?;
     while let Some(QueuedEntry { number, mut steps, .. }) = later.next(txn)? {
         let old_steps = steps.clone();

@@ -182,7 +182,7 @@ impl Device {
 
     /// Applies all changes from the server.
     pub fn pull(&self) {
-        catch_up(&self.drive, &self.mirror, |_| ()).expect("changes were applied");
+        catch_up(&self.drive, &self.mirror).expect("changes were applied");
     }
 
     /// Purges all history up to now, as happens when the disk is full. A file that is opened after a version

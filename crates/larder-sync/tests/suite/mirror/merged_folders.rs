@@ -1,12 +1,18 @@
 //! Tests the folders that a device merges or creates after the server has rejected a change.
 
 use super::device::{Device, manifest_root};
-use super::{ROOT, name, tree};
-use larder_core::{NodeContent, NodeKind};
+use super::{ROOT, follow, name, tree};
+use larder_core::{ErrorKind, NodeContent, NodeKind};
 use larder_store::catalog::NewNode;
 use larder_store::{Catalog, Op};
+use larder_sync::FeedFollower;
 use larder_testkit::Server;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// Much longer than a test should take.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn names(catalog: &dyn Catalog) -> Vec<String> {
     tree(catalog).into_keys().collect()
@@ -57,4 +63,54 @@ fn a_recovery_folder_can_be_listed_before_it_is_sent() {
     device.settle();
     assert_eq!(names(&server.catalog), ["/Recovered", "/Recovered/file", "/other"]);
     assert_eq!(names(&device.mirror), ["/Recovered", "/Recovered/file", "/other"]);
+}
+
+#[test]
+fn a_merged_folder_stays_usable_offline() {
+    let server = Server::new();
+    let device = Device::new(&server);
+    assert_eq!(names(&device.mirror), Vec::<String>::new());
+    let ours = device.create_node(ROOT, "trip", None).expect("the folder is created");
+    device.create_node(ours, "mine", Some(1)).expect("the file is created");
+    let theirs = server.create(ROOT, "trip", NodeKind::Folder);
+    server.create(theirs, "theirs", NodeKind::File);
+    // The connection is lost right after the server has rejected the folder.
+    device.push(1);
+    server.is_unreachable.store(true, Ordering::Relaxed);
+    assert_eq!(names(&device.mirror), ["/trip", "/trip/mine"]);
+    let lookup = device.mirror.lookup(theirs, &name("new"));
+    assert_eq!(lookup.map_err(|error| error.kind()), Err(ErrorKind::NotFound));
+    server.is_unreachable.store(false, Ordering::Relaxed);
+    assert_eq!(names(&device.mirror), ["/trip", "/trip/mine", "/trip/theirs"]);
+}
+
+#[test]
+fn a_merged_folder_is_listed_in_the_background() {
+    let server = Server::new();
+    let last = server.create(ROOT, "last", NodeKind::Folder);
+    server.create(last, "file", NodeKind::File);
+    let device = crate::salvage::Device::new(&server, &Arc::default());
+    let mirror = device.deps.mirror.clone();
+    let id = mirror.new_id().expect("an id is reserved");
+    let (kind, content) = (NodeKind::Folder, NodeContent::None);
+    let node = NewNode { id, kind, mode: 0o755, uid: 1, gid: 2, content, mtime: None, draft: false };
+    device.commit(Op::Create { parent: ROOT, name: name("trip"), node: Box::new(node) });
+    let theirs = server.create(ROOT, "trip", NodeKind::Folder);
+    let inner = server.create(theirs, "inner", NodeKind::Folder);
+    server.create(inner, "file", NodeKind::File);
+    // The mirror ignores the server's folder, because its own folder has that name.
+    follow(&mirror);
+    let wait_for_file_in = |folder| {
+        let deadline = Instant::now() + TIMEOUT;
+        while mirror.local().lookup(folder, &name("file")).is_err() {
+            assert!(Instant::now() < deadline, "the folder was not listed");
+            std::thread::yield_now();
+        }
+    };
+    let follower = FeedFollower::start(device.deps.clone()).expect("threads start");
+    // After this, the initial crawl can no longer come across the merged folder.
+    wait_for_file_in(last);
+    device.push();
+    wait_for_file_in(inner);
+    follower.stop();
 }

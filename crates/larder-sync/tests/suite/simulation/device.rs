@@ -211,7 +211,7 @@ impl Device {
 
     /// Applies new changes from the server.
     pub fn follow(&self) -> Result<()> {
-        catch_up(&self.drive, &self.mirror, |_| ())
+        catch_up(&self.drive, &self.mirror)
     }
 
     /// Returns the numbers of the current and former contents of `nodes` for which the device has every
