@@ -134,9 +134,24 @@ impl AuditLog {
         let range = RecordRange::StartsWith(AuditEntry::actor_prefix(user));
         let page: RecordPage<AuditEntry> =
             self.records.list(Some(AuditEntry::BY_ACTOR), range, None, MAX_RECORDS_PER_PAGE)?;
-        let logins =
-            page.items.iter().filter(|entry| matches!(entry.event.as_str(), "logged-in" | "password-used"));
-        Ok(logins.filter_map(|entry| entry.address).collect())
+        Ok(page.items.iter().filter_map(login_address).collect())
+    }
+
+    /// Returns the user and the IP address of each login among the `max_events` most recent events.
+    ///
+    /// # Errors
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub fn recent_logins(&self, max_events: usize) -> Result<Vec<(String, IpAddr)>> {
+        let mut logins = Vec::new();
+        for entry in
+            self.records.scan::<AuditEntry>(None, RecordRange::All, MAX_RECORDS_PER_PAGE).take(max_events)
+        {
+            let entry = entry?.record;
+            if let Some(address) = login_address(&entry) {
+                logins.push((entry.actor, address));
+            }
+        }
+        Ok(logins)
     }
 
     /// Returns how many events of each kind were recorded since a time.
@@ -157,4 +172,9 @@ impl AuditLog {
         }
         Ok(counts)
     }
+}
+
+/// Returns the client's address if the event is a successful login.
+fn login_address(entry: &AuditEntry) -> Option<IpAddr> {
+    entry.address.filter(|_| matches!(entry.event.as_str(), "logged-in" | "password-used"))
 }

@@ -41,6 +41,8 @@ const CODE_HEADER: &str = "larder-code";
 /// Maximum number of entries in a credential cache. A full cache is cleared, after which each password has to
 /// be hashed once more.
 const MAX_CACHED_CREDENTIALS: usize = 4096;
+/// The number of recent audit log events that are searched for known addresses at startup.
+const STARTUP_EVENTS: usize = 10_000;
 
 /// Authenticates users by password.
 pub struct Auth {
@@ -101,8 +103,18 @@ impl Drop for CheckSlot {
 }
 
 impl Auth {
-    /// Creates an authenticator with an empty cache.
+    /// Creates an authenticator with an empty cache. It loads the addresses of recent logins from the audit
+    /// log, so that even a user's first login after a restart does not queue behind password guessers.
     pub fn new(services: Arc<Services>, random: fn(&mut [u8])) -> Self {
+        let mut login_limiter = LoginLimiter::default();
+        match services.audit().recent_logins(STARTUP_EVENTS) {
+            Ok(logins) => {
+                for (user, address) in logins {
+                    login_limiter.add_known_addresses(&user, vec![address]);
+                }
+            }
+            Err(error) => tracing::warn!(%error, "failed to look up earlier logins"),
+        }
         Self {
             events: PasswordEvents::new(services.clone()),
             services,
@@ -111,7 +123,7 @@ impl Auth {
             verified: Mutex::default(),
             missing_code: Mutex::default(),
             wrong_passwords: Mutex::default(),
-            login_limiter: Arc::default(),
+            login_limiter: Arc::new(Mutex::new(login_limiter)),
             pending_checks: Arc::default(),
             known_address_pool: FairPool::new(MAX_CONCURRENT_HASHES, MemoryBudget::default()),
             default_pool: FairPool::new(MAX_CONCURRENT_HASHES, MemoryBudget::default()),
@@ -280,9 +292,9 @@ impl Auth {
         self.login_limiter.lock().take_room_code(address, tick()).map_err(too_many_attempts)
     }
 
-    /// Looks up the addresses from which a user logged in before the last restart. The lookup runs in the
-    /// background and benefits only later attempts. The current attempt does not wait, because its response
-    /// time would reveal which names exist.
+    /// Looks up the addresses of a user's logins that were too old to be loaded at startup. The lookup runs
+    /// in the background and benefits only later attempts. The current attempt does not wait, because its
+    /// response time would reveal which names exist.
     fn load_known_addresses(&self, name: String, guard: OwnedSemaphorePermit) {
         let services = self.services.clone();
         let login_limiter = self.login_limiter.clone();

@@ -239,3 +239,20 @@ fn known_addresses_do_not_queue_behind_attackers() {
         assert_eq!(auth.hash(&ann, |_| Ok(Some(()))).await, Ok(()), "she has logged in from there before");
     });
 }
+
+#[test]
+fn addresses_are_known_at_the_first_attempt_after_a_restart() {
+    let fixture = Fixture::new();
+    let services = fixture.auth.services();
+    let stranger = IpAddr::from([192, 0, 2, 7]);
+    let client = |address| describe_client(address, &fixture.headers);
+    let ann = fixture.authenticate().expect("the password is right");
+    services.accounts().audit_password_use(&Caller { client: Some(client(CLIENT)), ..ann });
+    services.accounts().audit_failed_login("ann", &client(stranger), WRONG_PASSWORD);
+
+    let restarted = Auth::new(services.clone(), fake_random);
+    let is_known =
+        |name, address| restarted.begin_attempt(name, address).expect("an attempt is left").is_known_address;
+    assert!(is_known("ann", CLIENT));
+    assert!(!is_known("ann", stranger) && !is_known("ben", CLIENT));
+}
