@@ -91,7 +91,7 @@ impl SocketTask {
                 if matches!(error.kind(), ErrorKind::Denied | ErrorKind::NotFound | ErrorKind::Unsupported) {
                     // This device has lost access, the server does not support peers, or a proxy does not
                     // support WebSockets.
-                    peers.update(connection, Vec::new());
+                    peers.update(connection, WirePeers::default());
                     reconnect_delay = if retry.failures() > 1 { REJECTED_DELAY } else { reconnect_delay };
                 }
             }
@@ -118,7 +118,7 @@ impl SocketTask {
             },
             // Any other text is a heartbeat or comes from a newer release.
             on_message: &|text| match serde_json::from_str::<WirePeers>(text) {
-                Ok(list) => peers.update(self.origin.connection(), list.peers),
+                Ok(list) => peers.update(self.origin.connection(), list),
                 Err(_) => peers.confirm(false),
             },
             wake: &peers.wake,

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use larder_core::NodeId;
-use larder_device_proto::Cancel;
+use larder_device_proto::{Cancel, WireLimits};
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -29,6 +29,13 @@ pub enum Flow {
 pub trait RateLimiter: Send + Sync {
     /// Returns the limiter for a new stream.
     fn stream(&self, flow: Flow) -> Box<dyn StreamLimiter>;
+
+    /// Also applies the limits that are set on the server for this device, replacing the previous ones.
+    /// Returns false if this limiter cannot enforce them, in which case the client does not use peers.
+    fn apply_server_limits(&self, limits: WireLimits) -> bool {
+        // The upload limit does not matter, because a client without a limiter serves no chunks.
+        limits.down.is_none()
+    }
 }
 
 /// Limits the transfer rate of one stream.

@@ -152,7 +152,7 @@ impl HttpServer {
             auth,
             rate_limiter: RateLimiter::new(http.requests_per_user, counters.clone()),
             dav: DavProjects::new(services, api.clone(), home, metrics.opened.restore_token()),
-            devices: DeviceApi::new(api.clone()),
+            devices: DeviceApi::new(api.clone()).with_limits(limiter.clone()),
             rest,
             api,
             shares,

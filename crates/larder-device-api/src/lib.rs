@@ -53,12 +53,14 @@ use http::{Request, Response, request};
 use larder_api_common::{
     AcceptedCredentials, Api, AuthError, Body, Failure, Incoming, ProjectAccess, Query, response,
 };
+use larder_device_proto::WireLimits;
 use larder_drive::Audience;
 use larder_services::{Caller, Credentials, ProjectAction};
 use ranges::RangeQuotas;
 use route::Route;
 use std::ops::Deref;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// Serves a server's projects to devices. Clones share all state.
 #[derive(Clone)]
@@ -67,6 +69,16 @@ pub struct DeviceApi {
     /// Shared across projects, because identical content has the same chunks everywhere.
     chunk_lists: Arc<ChunkListCache>,
     range_quotas: Arc<RangeQuotas>,
+    limits: Option<Arc<dyn DeviceLimits>>,
+}
+
+/// The bandwidth limits of devices, which the server passes on so that they also apply between peers.
+pub trait DeviceLimits: Send + Sync {
+    /// Returns the limits that currently apply to a device of `user`. Must not block.
+    fn current(&self, user: &str, device: &str) -> WireLimits;
+
+    /// Returns a receiver that is notified whenever any limit may have changed.
+    fn changes(&self) -> watch::Receiver<()>;
 }
 
 /// The context of one request.
@@ -74,6 +86,7 @@ pub(crate) struct Service {
     /// The project that the request is about.
     project: Arc<ProjectAccess>,
     chunk_lists: Arc<ChunkListCache>,
+    limits: Option<Arc<dyn DeviceLimits>>,
     /// Which usage figures the caller sees.
     usage_scope: Audience,
     /// True if the client accepts compressed listings.
@@ -91,7 +104,12 @@ impl Deref for Service {
 impl DeviceApi {
     /// Creates the device API on top of the state that both APIs share.
     pub fn new(api: Api) -> Self {
-        Self { api, chunk_lists: Arc::default(), range_quotas: Arc::default() }
+        Self { api, chunk_lists: Arc::default(), range_quotas: Arc::default(), limits: None }
+    }
+
+    /// Sets the limits that devices are told to apply. By default, there are none.
+    pub fn with_limits(self, limits: Arc<dyn DeviceLimits>) -> Self {
+        Self { limits: Some(limits), ..self }
     }
 
     /// Handles a request. `caller` is the result of authenticating it. Must be polled on a tokio runtime.
@@ -187,6 +205,7 @@ impl DeviceApi {
         let service = Service {
             project: Arc::new(self.api.access(&caller, &handle, action).await?),
             chunk_lists: self.chunk_lists.clone(),
+            limits: self.limits.clone(),
             usage_scope: handle.usage_audience,
             accepts_zstd: response::accepts_zstd(&head.headers),
         };

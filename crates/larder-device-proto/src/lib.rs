@@ -61,8 +61,8 @@ pub use origin::{
     RemoteProject, WaitOutcome,
 };
 pub use peers::{
-    MAX_PEER_LIST_BYTES, MAX_PEERS, WireListener, WirePeer, WirePeerAnnouncement, WirePeers, file_marker,
-    is_local, is_same_network, listener_name,
+    MAX_PEER_LIST_BYTES, MAX_PEERS, WireLimits, WireListener, WirePeer, WirePeerAnnouncement, WirePeers,
+    file_marker, is_local, is_same_network, listener_name,
 };
 pub use rules::RulesRecord;
 pub use slices::{SliceCipher, SliceRequest, SliceResponse, WantedSlices};

@@ -48,10 +48,22 @@ pub struct WirePeer {
 }
 
 /// The complete list of a device's peers. Each list replaces the previous one.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WirePeers {
     /// Up to [`MAX_PEERS`] peers. A device that listens in several processes appears once per process.
     pub peers: Vec<WirePeer>,
+    /// The limits that the device must apply itself, because the server does not see traffic between peers.
+    #[serde(default)]
+    pub limits: WireLimits,
+}
+
+/// The current bandwidth limits that are set on the server for a device or its user, whichever are lower.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WireLimits {
+    /// The limit for sending in bytes per second, if there is one.
+    pub up: Option<u64>,
+    /// The limit for receiving in bytes per second, if there is one.
+    pub down: Option<u64>,
 }
 
 /// The announcement that a device sends to the server in order to be introduced to peers.

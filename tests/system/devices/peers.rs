@@ -18,7 +18,7 @@ use std::fs;
 use std::io::{BufReader, Read, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Time limit of a command, in seconds.
 const TIMEOUT_SECS: u64 = 60;
@@ -199,6 +199,30 @@ fn fetch_falls_back_from_slow_or_dead_peers() {
     world.server_env.run(&["limit", "--down", "off"], TIMEOUT_SECS).ok();
     assert!(late.read("second") == second);
     world.shut_down(vec![reader, late]);
+}
+
+#[test]
+fn limits_set_on_the_server_apply_between_peers() {
+    let Some(world) = World::new() else { return };
+    let content = world.random_bytes(8000);
+    world.server().client().ok("PUT", "/dav/home/file", &[], &content);
+    let [seeder, reader] = [(); 2].map(|()| world.device());
+    assert!(seeder.read("file") == content);
+    let peer = PeerClient::known_to(&reader.env);
+    assert!(eventually(|| peer.advertises(&content)));
+    let set_limit = |rate: &str, expected: Value| {
+        world.server_env.run(&["limit", "--user", "admin", "--up", rate], TIMEOUT_SECS).ok();
+        let saved =
+            || serde_json::from_slice::<Value>(&fs::read(seeder.env.path("data/peers.json")).ok()?).ok();
+        assert!(eventually(|| saved().is_some_and(|list| list["limits"]["up"] == expected)), "{:?}", saved());
+    };
+    set_limit("16KiB/s", Value::from(16 << 10));
+    let started = Instant::now();
+    // These six responses take three seconds at that rate, less an initial burst.
+    assert!((0..6).all(|_| peer.serves(&content)));
+    assert!(started.elapsed() > Duration::from_millis(1500), "{:?}", started.elapsed());
+    set_limit("off", Value::Null);
+    world.shut_down(vec![seeder, reader]);
 }
 
 /// Removes a user while that user's device is receiving or serving 1 MiB/s. The device is cut off from the

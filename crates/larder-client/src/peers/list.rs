@@ -5,7 +5,7 @@ use super::peer::Peer;
 use crate::connection::ApiClient;
 use crate::state_file::save_json;
 use larder_core::Timestamp;
-use larder_device_proto::{MAX_PEERS, WireListener, WirePeer, WirePeerAnnouncement};
+use larder_device_proto::{MAX_PEERS, WireLimits, WireListener, WirePeer, WirePeerAnnouncement, WirePeers};
 use larder_drive::Clock;
 use larder_policy::Tick;
 use larder_policy::peers::Sources;
@@ -47,6 +47,8 @@ pub struct Peers {
 #[derive(Default)]
 struct PeerList {
     entries: Vec<Arc<Peer>>,
+    /// The bandwidth limits that came with the list.
+    limits: WireLimits,
     /// When the server last confirmed the list.
     confirmed_at: Timestamp,
     listener: Option<WireListener>,
@@ -66,6 +68,8 @@ struct SavedPeers {
     vouched_at: i64,
     port: u16,
     peers: Vec<WirePeer>,
+    #[serde(default)]
+    limits: WireLimits,
 }
 
 /// Peer traffic statistics since startup.
@@ -118,7 +122,7 @@ impl Peers {
         let saved = std::fs::read(data_dir.join(PEERS_FILE)).ok();
         // A missing or unreadable list is harmless, because the server sends the list again.
         if let Some(saved) = saved.and_then(|bytes| serde_json::from_slice::<SavedPeers>(&bytes).ok()) {
-            self.replace(server, saved.peers);
+            self.replace(server, WirePeers { peers: saved.peers, limits: saved.limits });
             let mut list = self.list.lock();
             list.confirmed_at = Timestamp::new(saved.vouched_at, 0);
             list.port = saved.port;
@@ -224,7 +228,7 @@ impl Peers {
     }
 
     /// Applies a list received from the server.
-    pub(crate) fn update(&self, server: &ApiClient, peers: Vec<WirePeer>) {
+    pub(crate) fn update(&self, server: &ApiClient, peers: WirePeers) {
         let is_same = self.replace(server, peers);
         let mut list = self.list.lock();
         list.is_connected = true;
@@ -258,12 +262,16 @@ impl Peers {
         self.updates.send_replace(());
     }
 
-    /// Replaces the peers, and aborts requests to removed peers. Returns true if the list is
+    /// Replaces the peers and the limits, and aborts requests to removed peers. Returns true if the list is
     /// unchanged.
-    fn replace(&self, server: &ApiClient, mut peers: Vec<WirePeer>) -> bool {
+    fn replace(&self, server: &ApiClient, WirePeers { mut peers, limits }: WirePeers) -> bool {
         peers.truncate(MAX_PEERS);
+        if !server.rate_limiter.apply_server_limits(limits) {
+            peers.clear();
+        }
         let mut list = self.list.lock();
-        let is_same = list.to_wire() == peers;
+        let is_same = list.to_wire() == peers && list.limits == limits;
+        list.limits = limits;
         let old = std::mem::take(&mut list.entries);
         for peer in peers {
             let kept = old.iter().find(|existing| existing.info == peer).cloned();
@@ -283,8 +291,12 @@ impl Peers {
         let Some((folder, _)) = self.storage.get() else { return };
         let folder = folder.lock();
         let list = self.list.lock();
-        let saved =
-            SavedPeers { vouched_at: list.confirmed_at.secs(), port: list.port, peers: list.to_wire() };
+        let saved = SavedPeers {
+            vouched_at: list.confirmed_at.secs(),
+            port: list.port,
+            peers: list.to_wire(),
+            limits: list.limits,
+        };
         drop(list);
         if let Err(error) = save_json(&folder, PEERS_FILE, &saved) {
             tracing::warn!(%error, "failed to save the peer list");

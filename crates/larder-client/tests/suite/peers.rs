@@ -272,3 +272,17 @@ fn stored_peer_list_is_valid_for_a_week() {
         });
     }
 }
+
+#[test]
+fn a_client_that_cannot_enforce_the_servers_limit_does_not_use_peers() {
+    for (limits, expected) in [(json!({ "up": 2048 }), 1), (json!({ "down": 2048 }), 0)] {
+        let data = tempfile::tempdir().expect("the folder is created");
+        let now_s = Clock::system().now().secs();
+        let list = json!({ "vouched_at": now_s, "port": 0, "peers": [{ "device": "d" }], "limits": limits });
+        std::fs::write(data.path().join("peers.json"), list.to_string()).expect("the list is written");
+        with_server(drop, |origin| {
+            origin.persist_peers_in(data.path(), Clock::system());
+            assert_eq!(origin.peers().status().devices.len(), expected, "{limits}");
+        });
+    }
+}

@@ -3,33 +3,24 @@
 //! directions against the total limit.
 
 use larder_client::{Flow, RateLimiter, StreamLimiter};
+use larder_device_proto::WireLimits;
 use larder_policy::StreamClass;
-use larder_server::bandwidth::accounts::{AccountTree, LimitPair, LimitTarget};
+use larder_server::bandwidth::accounts::{LimitPair, LimitTarget};
+use larder_server::bandwidth::limiter::Limiter;
 use larder_server::bandwidth::shaper::{LimitNode, StreamShare};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 /// Assigns each call to the server to its node in the tree of rate limits.
-pub struct BandwidthMeter {
-    root: Arc<LimitPair>,
-    accounts: Arc<AccountTree>,
-}
-
-impl BandwidthMeter {
-    /// Creates a meter with `root` as the root of the tree, and the per-file and per-fetch limits in
-    /// `accounts`.
-    pub fn new(root: Arc<LimitPair>, accounts: Arc<AccountTree>) -> Self {
-        Self { root, accounts }
-    }
-}
+pub struct BandwidthMeter(pub Arc<Limiter>);
 
 impl RateLimiter for BandwidthMeter {
     fn stream(&self, flow: Flow) -> Box<dyn StreamLimiter> {
         let (file_limits, fetch_limits) = match flow {
-            Flow::Up | Flow::Down(None) => (self.root.clone(), self.root.clone()),
+            Flow::Up | Flow::Down(None) => (self.0.root().clone(), self.0.root().clone()),
             // All calls for a file share its limit, so that files share bandwidth evenly.
             Flow::Down(Some(id)) => {
-                self.accounts.nested_limits(LimitTarget::File(id.0), LimitTarget::Fetch(id.0))
+                self.0.accounts().nested_limits(LimitTarget::File(id.0), LimitTarget::Fetch(id.0))
             }
         };
         let node =
@@ -38,6 +29,11 @@ impl RateLimiter for BandwidthMeter {
         let fetch_limit = node(&fetch_limits);
         let share = StreamShare::new(fetch_limit.clone());
         Box::new(Stream { share, read_limit, fetch_limit, _accounts: [file_limits, fetch_limits] })
+    }
+
+    fn apply_server_limits(&self, limits: WireLimits) -> bool {
+        self.0.set_server_limits(limits);
+        true
     }
 }
 

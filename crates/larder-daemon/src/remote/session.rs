@@ -96,7 +96,7 @@ impl RemoteSession {
             drive.fetcher()?.rate_limit(file).map(Rate::new)
         });
         let limiter_worker = limiter.spawn()?;
-        let meter = BandwidthMeter::new(limiter.root().clone(), limiter.accounts().clone());
+        let meter = BandwidthMeter(limiter.clone());
         let deadline = settings.fetch.deadline;
         let http = Arc::new(server.origin(project_url.stable_id(), Arc::new(meter))?.with_deadline(deadline));
         http.set_network_mode(mode);
@@ -180,8 +180,7 @@ impl RemoteSession {
         self.http.persist_peers_in(data, Clock::system());
         let served = Arc::new(ServedChunks::new(maintenance, self.publication.get(), random::fill));
         let socket = PeerSocket::start(&self.http, Some(served.clone()), random::jitter)?;
-        let limiter =
-            Arc::new(BandwidthMeter::new(self.limiter.root().clone(), self.limiter.accounts().clone()));
+        let limiter = Arc::new(BandwidthMeter(self.limiter.clone()));
         let deps =
             PeerServerDeps { served, limiter, origin: self.http.clone(), server_url: self.server.clone() };
         // Without a listener the mount still works, and can still download chunks from peers.

@@ -12,13 +12,14 @@ use larder_api_common::notifications::{
 use larder_api_common::{Body, Failure};
 use larder_core::{Error, ErrorKind};
 use larder_device_proto::{
-    ChunkCall, ChunkReply, MAX_HOST_MESSAGE_BYTES, WireHostState, WirePeer, WirePeers,
+    ChunkCall, ChunkReply, MAX_HOST_MESSAGE_BYTES, WireHostState, WireLimits, WirePeers,
 };
 use larder_services::{CacheLink, Caller, HostConnection};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
@@ -30,10 +31,11 @@ const MIN_ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 /// The connection of a device.
 struct Session {
     service: Arc<Service>,
+    user: String,
     connection: HostConnection,
     calls: UnboundedReceiver<ChunkCall>,
     /// The peer list last sent to the device. `None` if it is still waiting for one.
-    peers: Option<Vec<WirePeer>>,
+    peers: Option<WirePeers>,
     /// When the device last announced its listening address.
     announced_at: Instant,
     _slot: StreamSlot,
@@ -59,8 +61,15 @@ pub(crate) async fn open(
         (service.api.acquire_slot(&caller)?, hosts.connect(&caller, service.number)?)
     };
     let announced_at = Instant::now() - MIN_ANNOUNCE_INTERVAL;
-    let session =
-        Session { service: service.clone(), connection, calls, peers: None, announced_at, _slot: slot };
+    let session = Session {
+        service: service.clone(),
+        user: caller.user,
+        connection,
+        calls,
+        peers: None,
+        announced_at,
+        _slot: slot,
+    };
     Ok(upgrade.open(&service.api, MAX_HOST_MESSAGE_BYTES, |socket| session.run(socket)))
 }
 
@@ -80,11 +89,17 @@ impl Session {
     /// Relays messages in both directions.
     async fn serve(&mut self, socket: &mut Socket) -> Result<Infallible, CloseReason> {
         let mut access = self.service.services().records().access_changes();
+        let mut limits = self.service.limits.as_ref().map(|limits| limits.changes());
         loop {
             tokio::select! {
                 // Cannot fail, because the `Services` owns the sender.
                 _ = access.changed() => self.send_peers(socket).await?,
                 () = peers_changed(self.connection.cache()) => self.send_peers(socket).await?,
+                () = limits_changed(limits.as_mut()) => {
+                    if self.peers.as_ref().is_some_and(|sent| sent.limits != self.limits()) {
+                        self.send_peers(socket).await?;
+                    }
+                }
                 call = self.calls.recv() => {
                     let call = call.ok_or(CloseReason::Close(CloseCode::Away))?;
                     socket.send(Message::binary(call.encode())).await?;
@@ -94,7 +109,13 @@ impl Session {
         }
     }
 
-    /// Sends the list of peers if it has changed. Ends the session if the device has lost access.
+    /// Returns the limits that currently apply to the device.
+    fn limits(&self) -> WireLimits {
+        let limits = self.service.limits.as_ref();
+        limits.map(|limits| limits.current(&self.user, self.connection.device())).unwrap_or_default()
+    }
+
+    /// Sends the peers and limits if they have changed. Ends the session if the device has lost access.
     async fn send_peers(&mut self, socket: &mut Socket) -> Result<(), CloseReason> {
         self.service.queue.check_account().map_err(|_| CloseReason::Close(CloseCode::Policy))?;
         let Some(cache) = self.connection.cache().cloned() else { return Ok(()) };
@@ -113,10 +134,10 @@ impl Session {
                 CloseCode::Error
             })
         })?;
-        let Some(peers) = peers.filter(|peers| self.peers.as_ref() != Some(peers)) else { return Ok(()) };
-        let list = WirePeers { peers };
+        let list = peers.map(|peers| WirePeers { peers, limits: self.limits() });
+        let Some(list) = list.filter(|list| self.peers.as_ref() != Some(list)) else { return Ok(()) };
         let text = serde_json::to_string(&list).expect("plain values serialize to JSON");
-        self.peers = Some(list.peers);
+        self.peers = Some(list);
         socket.send(Message::text(text)).await
     }
 
@@ -156,6 +177,15 @@ impl Session {
 async fn peers_changed(cache: Option<&Arc<CacheLink>>) {
     match cache {
         Some(cache) => cache.changed().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Waits until the bandwidth limits may have changed.
+async fn limits_changed(changes: Option<&mut watch::Receiver<()>>) {
+    match changes {
+        // Cannot fail, because the session keeps the sender alive.
+        Some(changes) => drop(changes.changed().await),
         None => std::future::pending().await,
     }
 }

@@ -7,6 +7,8 @@ use super::limit_table::{LimitTable, LimitUpdate};
 use super::shaper::{LimitNode, Shaper};
 use crate::system::clock;
 use larder_core::{Error, NodeId, Result, Timestamp};
+use larder_device_api::DeviceLimits;
+use larder_device_proto::WireLimits;
 use larder_drive::{Drive, Stoppable, Worker};
 use larder_policy::{NetworkMode, Rate};
 use larder_services::Services;
@@ -28,7 +30,11 @@ pub struct Limiter {
     root: Arc<LimitPair>,
     accounts: Arc<AccountTree>,
     table: Arc<Mutex<LimitTable>>,
+    /// On a device, the limits that its server has set for it. They cap the device's own limits.
+    server_limits: Mutex<WireLimits>,
     changed: Notify,
+    /// Notified after the current rates have been applied.
+    applied: watch::Sender<()>,
     /// Serializes changes to the limits.
     update_lock: Mutex<()>,
     /// Serializes reading and applying the limits, so that older limits never overwrite newer ones.
@@ -55,13 +61,7 @@ impl Limiter {
             if let LimitTarget::Fetch(file) = account {
                 return RatePair { up: None, down: fetch_limit(NodeId(*file)) };
             }
-            let table = shared_table.lock();
-            let now = clock::week_minute();
-            let limits = table.per_account.get(account);
-            RatePair {
-                up: limits.and_then(|limits| limits.up.as_ref()?.rate_at(now)),
-                down: limits.and_then(|limits| limits.down.as_ref()?.rate_at(now)),
-            }
+            current_rates(&shared_table.lock(), account)
         };
         let accounts = AccountTree::new(root.clone(), Box::new(rates));
         let limiter = Self {
@@ -70,7 +70,9 @@ impl Limiter {
             root,
             accounts,
             table,
+            server_limits: Mutex::default(),
             changed: Notify::new(),
+            applied: watch::Sender::default(),
             update_lock: Mutex::default(),
             apply_lock: Mutex::default(),
         };
@@ -111,6 +113,12 @@ impl Limiter {
             self.replace_table(table);
         }
         Ok(())
+    }
+
+    /// Sets the limits that a device's server has set for it, with immediate effect.
+    pub fn set_server_limits(&self, limits: WireLimits) {
+        *self.server_limits.lock() = limits;
+        self.apply();
     }
 
     fn replace_table(&self, table: LimitTable) {
@@ -181,9 +189,45 @@ impl Limiter {
         let [up, down, total] =
             [global.up, global.down, global.total].map(|limit| limit.and_then(|limit| limit.rate_at(now)));
         self.total.set_limit(total);
+        let server = *self.server_limits.lock();
+        let up = lower(up, server.up.map(Rate::new));
+        let down = lower(down, server.down.map(Rate::new));
         self.root.set_rates(RatePair { up, down });
         self.accounts.refresh_rates();
+        self.applied.send_replace(());
     }
+}
+
+/// The server-wide limits are left out, because they protect the server's connection, which peers do not use.
+impl DeviceLimits for Limiter {
+    fn current(&self, user: &str, device: &str) -> WireLimits {
+        let table = self.table.lock();
+        let user = current_rates(&table, &LimitTarget::User(user.to_owned()));
+        let device = current_rates(&table, &LimitTarget::Device(device.to_owned()));
+        WireLimits {
+            up: lower(user.up, device.up).map(Rate::bytes_per_s),
+            down: lower(user.down, device.down).map(Rate::bytes_per_s),
+        }
+    }
+
+    fn changes(&self) -> watch::Receiver<()> {
+        self.applied.subscribe()
+    }
+}
+
+/// Returns the rates of an account at the current time of day.
+fn current_rates(table: &LimitTable, account: &LimitTarget) -> RatePair {
+    let now = clock::week_minute();
+    let limits = table.per_account.get(account);
+    RatePair {
+        up: limits.and_then(|limits| limits.up.as_ref()?.rate_at(now)),
+        down: limits.and_then(|limits| limits.down.as_ref()?.rate_at(now)),
+    }
+}
+
+/// Returns the lower of two limits, where `None` is unlimited.
+fn lower(one: Option<Rate>, other: Option<Rate>) -> Option<Rate> {
+    one.into_iter().chain(other).min()
 }
 
 /// Stops the thread that runs a limiter.
@@ -201,6 +245,40 @@ mod tests {
     use crate::bandwidth::limit_table::RateLimits;
     use larder_policy::Timetable;
     use std::sync::atomic::{AtomicBool, Ordering};
+
+    fn limits(up_mib: Option<u32>, down_mib: Option<u32>) -> RateLimits {
+        let [up, down] = [up_mib, down_mib].map(|mib| Some(Timetable::always(mib.map(Rate::mib_per_s))));
+        RateLimits { up, down, ..RateLimits::default() }
+    }
+
+    #[test]
+    fn a_device_is_told_the_lower_of_its_own_and_its_users_limits() {
+        let limiter = Limiter::new(LimitTable::default());
+        let changes = limiter.changes();
+        let per_account = [
+            (LimitTarget::User("ann".into()), limits(Some(2), Some(3))),
+            (LimitTarget::Device("laptop".into()), limits(None, Some(2))),
+        ];
+        let global = limits(Some(1), Some(1));
+        limiter.replace_table(LimitTable {
+            global,
+            per_account: per_account.into(),
+            ..LimitTable::default()
+        });
+        assert!(changes.has_changed().expect("the limiter exists"));
+        assert_eq!(limiter.current("ann", "laptop"), WireLimits { up: Some(2 << 20), down: Some(2 << 20) });
+        assert_eq!(limiter.current("ben", "desk"), WireLimits::default());
+    }
+
+    #[test]
+    fn limits_from_the_server_cap_those_of_a_device() {
+        let limiter = Limiter::new(LimitTable { global: limits(Some(1), None), ..LimitTable::default() });
+        let rates = || [limiter.root.up.limit(), limiter.root.down.limit()];
+        limiter.set_server_limits(WireLimits { up: Some(2 << 20), down: Some(2 << 20) });
+        assert_eq!(rates(), [1, 2].map(|mib| Some(Rate::mib_per_s(mib))));
+        limiter.set_server_limits(WireLimits::default());
+        assert_eq!(rates(), [Some(Rate::mib_per_s(1)), None]);
+    }
 
     #[test]
     fn clock_check_never_overwrites_a_newer_limit() {

@@ -210,8 +210,7 @@ impl SyncArgs {
         }
         let limiter = Limiter::new(LimitTable { global, ..LimitTable::default() });
         let worker = limiter.spawn()?;
-        let meter = BandwidthMeter::new(limiter.root().clone(), limiter.accounts().clone());
-        Ok((Arc::new(meter), Some(worker)))
+        Ok((Arc::new(BandwidthMeter(limiter)), Some(worker)))
     }
 }
 
