@@ -130,6 +130,15 @@ pub fn projects_in(folder: &Path) -> Result<Vec<MountEntry>> {
     ProjectsFolder::find(folder).map_or(Ok(Vec::new()), |folder| folder.mounts())
 }
 
+/// Returns the data directory and mount point of each of this user's mounts among [`projects_in`].
+///
+/// # Errors
+/// Same as [`projects_in`].
+pub fn remotes_in(folder: &Path) -> Result<Vec<(PathBuf, PathBuf)>> {
+    let mounts = projects_in(folder)?.into_iter().filter(MountEntry::is_trusted);
+    Ok(mounts.map(|mount| (mount.source, mount.dir)).collect())
+}
+
 /// Rejects a folder with all projects of a server, suggesting the individual project folders instead.
 fn reject_projects_folder(path: &Path) -> Result<()> {
     let mounts = projects_in(path)?;

@@ -201,6 +201,41 @@ fn mount_follows_project_membership_changes() {
 }
 
 #[test]
+fn later_projects_inherit_limits_and_pauses() {
+    let Some(team) = Team::start() else { return };
+    let mounted = team.mount();
+    let dir = team.device.mount_point().display().to_string();
+    let path = |name: &str| team.file(name).display().to_string();
+    let settings = |name: &str| {
+        let limits = team.device.json(&["limit", &path(name)], TIMEOUT_SECS);
+        let paused = &team.device.json(&["status", &path(name)], TIMEOUT_SECS)["paused"];
+        let is_paused = |direction: &str| paused["all"] == true || paused[direction] == true;
+        json!([limits["link"], limits["up"], is_paused("down"), is_paused("up")])
+    };
+    let add = |name: &str| add_project(&mut team.owner(), name, &json!({ "user": "anna", "role": "editor" }));
+    team.device.run(&["limit", &dir, "--metered"], TIMEOUT_SECS).ok();
+    team.device.run(&["limit", &dir, "--up", "100KiB/s"], TIMEOUT_SECS).ok();
+    team.device.run(&["pause", &dir], TIMEOUT_SECS).ok();
+    team.device.run(&["limit", &path("photos"), "--online"], TIMEOUT_SECS).ok();
+    let shared = json!(["metered", "100KiB/s", true, true]);
+
+    add("music");
+    signal(mounted.id(), libc::SIGHUP);
+    assert!(eventually(|| team.states().is_some_and(|states| states.len() == 3)), "{}", team.device.log());
+    assert_eq!(settings("music"), shared);
+
+    mounted.stop();
+    add("videos");
+    let mounted = team.mount();
+    for name in ["home", "music", "videos"] {
+        assert_eq!(settings(name), shared, "{name}");
+    }
+    assert_eq!(settings("photos"), json!(["online", "100KiB/s", true, true]), "it keeps its own mode");
+    mounted.stop();
+    team.shut_down();
+}
+
+#[test]
 fn mounts_at_most_50_projects_by_default() {
     let Some(team) = Team::start() else { return };
     for number in 0..50 {

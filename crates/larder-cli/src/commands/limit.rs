@@ -1,6 +1,7 @@
 //! `larder limit`: shows or changes bandwidth limits and the network mode. Handled by `control::limits`, even
 //! if no server is running.
 
+use super::mount::shared_change::SharedChange;
 use crate::context::CliContext;
 use crate::output::{self, Fields};
 use crate::{escape, progress, target};
@@ -17,7 +18,7 @@ use std::process::ExitCode;
 /// Show or change the bandwidth limits of a server or a mount
 #[derive(Args, Debug)]
 pub struct LimitArgs {
-    /// Mount point of a project [default: the drive in --data, or else all mounted projects]
+    /// Mount point of one project or of all projects [default: the drive in --data, or else all mounted projects]
     mount: Option<PathBuf>,
     /// Download limit (server to devices), such as 2MiB/s or off. It can include a schedule: "2MiB/s mon-fri
     /// 08:00-18:00" or "08:00,2M 18:00,off"
@@ -66,8 +67,12 @@ impl LimitArgs {
             (self.online, NetworkMode::Online),
         ];
         let network_mode = modes.into_iter().find_map(|(is_given, mode)| is_given.then_some(mode));
+        let projects = self.mount.as_deref().map(target::remotes_in).transpose()?.unwrap_or_default();
+        let covers_all_projects =
+            !projects.is_empty() || (self.mount.is_none() && context.options.data.is_none());
         let mut sources = match &self.mount {
-            Some(mount) => vec![target::remote(mount)?.0],
+            Some(mount) if projects.is_empty() => vec![target::remote(mount)?.0],
+            Some(_) => projects.into_iter().map(|(data, _)| data).collect(),
             None => context.sources(network_mode.is_some())?,
         };
         let is_plain = self.has_no_arguments();
@@ -78,6 +83,12 @@ impl LimitArgs {
             total: self.total,
             window: self.window,
             is_own: false,
+        };
+        let is_change = network_mode.is_some() || limits != LimitTexts::default();
+        let shared = if covers_all_projects && is_change && account.is_none() {
+            SharedChange::save(&sources, |settings| settings.set_limits(&limits, network_mode))?
+        } else {
+            SharedChange::default()
         };
         let request = ControlRequest::Limit { who: account, limits, link: network_mode };
         let mounts = existing(target::remotes())?.unwrap_or_default();
@@ -94,10 +105,11 @@ impl LimitArgs {
         target::for_each_drive(sources, |source| {
             let mount = mounts.iter().find(|(data, _)| *data == source).map(|(_, dir)| dir);
             let location = mount.unwrap_or(&source).display().to_string();
-            let store = context.store_in(Some(source))?;
+            let store = context.store_in(Some(source.clone()))?;
             let response = progress::send_request(&store, request.clone());
             let mut response =
                 response.map_err(|error| if has_several { error.context(&location) } else { error })?;
+            shared.record_delivery(&source)?;
             if has_several && !context.options.json {
                 output::print(&format!("{separator}{}\n", escape::line(&location)));
                 separator = "\n";

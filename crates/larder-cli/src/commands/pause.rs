@@ -2,9 +2,10 @@
 //! the request goes to every mount's process.
 
 use super::fetch::send_to_mount;
+use super::mount::shared_change::SharedChange;
 use crate::context::CliContext;
 use crate::output::count;
-use crate::target::{for_each_drive, remote, remotes};
+use crate::target::{for_each_drive, remote, remotes, remotes_in};
 use clap::Args;
 use larder_core::{Error, Result};
 use larder_daemon::control::client::decode;
@@ -40,8 +41,9 @@ impl TransferSelection {
     /// `Invalid` if the path is not in a remote mount, or when trying to cancel pushes; errors from
     /// [`send_to_mount`].
     pub fn run(self, context: &CliContext, command: FetchCommand) -> Result<ExitCode> {
-        if let Some(path) = self.path {
-            let (data, target) = remote(&path)?;
+        let projects = self.path.as_deref().map(remotes_in).transpose()?.unwrap_or_default();
+        if let Some(path) = self.path.as_ref().filter(|_| projects.is_empty()) {
+            let (data, target) = remote(path)?;
             let request = ControlRequest::Transfer { command, scope: TransferScope::Only(target.bytes()) };
             let response = send_to_mount(context, data, &request)?;
             let TransferCommandResponse { files, .. } = decode(&response)?;
@@ -55,18 +57,31 @@ impl TransferSelection {
         let scope = match (self.down, self.up) {
             (true, _) => TransferScope::Down,
             (_, true) => TransferScope::Up,
-            _ if command == FetchCommand::Cancel && !self.all => {
+            _ if command == FetchCommand::Cancel && !self.all && self.path.is_none() => {
                 return Err(
                     Error::invalid("nothing selected to cancel").with_hint("give a path, or pass --all")
                 );
             }
             _ => TransferScope::All,
         };
-        let data = context.options.data.clone();
-        let mounts = data.map_or_else(remotes, |data| Ok(vec![(data.clone(), data)]))?;
+        let (mounts, covers_all_projects) = match &context.options.data {
+            _ if !projects.is_empty() => (projects, true),
+            Some(data) => (vec![(data.clone(), data.clone())], false),
+            None => (remotes()?, true),
+        };
+        let shared = if covers_all_projects && command != FetchCommand::Cancel {
+            let sources: Vec<PathBuf> = mounts.iter().map(|(data, _)| data.clone()).collect();
+            SharedChange::save(&sources, |settings| {
+                settings.set_paused(&scope, command == FetchCommand::Pause);
+                Ok(())
+            })?
+        } else {
+            SharedChange::default()
+        };
         for_each_drive(mounts, |(data, location)| {
             let request = ControlRequest::Transfer { command, scope: scope.clone() };
             let response: TransferCommandResponse = decode(&send_to_mount(context, data.clone(), &request)?)?;
+            shared.record_delivery(&data)?;
             let verb = past_tense(command);
             let location = location.display();
             let files = count(response.files, "file");

@@ -153,6 +153,8 @@ pub struct StoreSettings {
     /// Whether to fetch files that are pinned by rules. A published folder does not need to, because its
     /// files are already on this device.
     pub fetch_pinned: bool,
+    /// True if the drive is part of a mount of all projects, and inherits that mount's limits and pauses.
+    pub inherits_settings: bool,
     /// The first port to try when listening for peers, or 0 for any port. `None` disables peer-to-peer
     /// transfers.
     pub peer_port: Option<u16>,
@@ -248,6 +250,7 @@ impl Config {
             audit_ns: i64::from(audit_days) * DAY_NS,
             cache_bytes: cache_mib as usize * (1 << 20),
             fetch_pinned: true,
+            inherits_settings: false,
             backup: None,
             peer_port: self
                 .peers_enabled(options)

@@ -7,6 +7,7 @@
 //!   trusts.
 //! - `recent_login` caches a password login for a few minutes, for commands that require one.
 //! - `session` keeps the mirror in sync, and `meter` applies its rate limits.
+//! - `shared_settings` stores the limits and pauses of a mount of all projects.
 //! - `peer_server` serves chunks to peers on the same network.
 
 pub mod certificates;
@@ -18,3 +19,4 @@ mod peer_server;
 pub mod project_url;
 mod recent_login;
 pub mod session;
+pub mod shared_settings;

@@ -4,6 +4,7 @@
 use super::credentials::RegisteredServer;
 use super::peer_server::{PeerServer, PeerServerDeps};
 use super::project_url::ProjectUrl;
+use super::shared_settings::SharedSettings;
 use crate::remote::meter::BandwidthMeter;
 use crate::{actor, random};
 use larder_client::{CallCounts, CountedOrigin, HttpOrigin, PeerSocket, PeersStatus};
@@ -23,7 +24,7 @@ use larder_sync::{
     ConflictPolicy, ConflictSettings, FeedFollower, LabelFn, Mirror, Pinner, Publication, PublishSettings,
     PublishStatus, Pusher, ServedChunks, SyncDeps,
 };
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 
 /// The dependencies of a mirror.
@@ -46,6 +47,8 @@ pub struct MirrorSettings {
     pub policy: ConflictPolicy,
     /// Whether to fetch files that are pinned by rules.
     pub fetch_pinned: bool,
+    /// The mirror's data directory, if it inherits the [`SharedSettings`] of a mount of all projects.
+    pub inheriting_data: Option<PathBuf>,
 }
 
 /// Keeps a mirror and its server in sync.
@@ -88,7 +91,6 @@ impl RemoteSession {
         let MirrorDeps { local_catalog, drive: deps, fetch_store } = deps;
         let server = RegisteredServer::load(&project_url.server)?;
         let saved_limits = LimitTable::load(&*deps.catalog)?;
-        let mode = saved_limits.network_mode;
         let drive_cell: Arc<OnceLock<Weak<Drive>>> = Arc::default();
         let limiter_drive = drive_cell.clone();
         let limiter = Limiter::with_fetch_limits(saved_limits, move |file| {
@@ -99,7 +101,7 @@ impl RemoteSession {
         let meter = BandwidthMeter(limiter.clone());
         let deadline = settings.fetch.deadline;
         let http = Arc::new(server.origin(project_url.stable_id(), Arc::new(meter))?.with_deadline(deadline));
-        http.set_network_mode(mode);
+        http.set_network_mode(limiter.network_mode());
         let counted = Arc::new(CountedOrigin::new(http.clone()));
         let origin: Arc<dyn Origin> = counted.clone();
         let mut run_id = [0; 8];
@@ -120,8 +122,13 @@ impl RemoteSession {
         let drive = Drive::open_remote(deps, settings.drive, fetcher, placements)?;
         // Assigned only here, so it cannot fail.
         let _ = drive_cell.set(Arc::downgrade(&drive));
+        // A new mirror cannot be opened without the server, so it inherits only now, before any transfer starts.
+        if let Some(data) = &settings.inheriting_data {
+            SharedSettings::inherit(data, &drive, &limiter)?;
+            http.set_network_mode(limiter.network_mode());
+        }
         if let Some(fetcher) = drive.fetcher() {
-            fetcher.set_network_mode(mode);
+            fetcher.set_network_mode(limiter.network_mode());
             let limiter = limiter.clone();
             fetcher.set_sending_schedule(Box::new(move || limiter.uploads_resume_at()));
         }

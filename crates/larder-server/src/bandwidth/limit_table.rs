@@ -31,7 +31,7 @@ pub struct RateLimits {
 }
 
 /// Limits as text, as the user wrote them.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitTexts {
     /// Text of [`RateLimits::down`].
     pub down: Option<String>,
@@ -128,7 +128,8 @@ impl RateLimits {
         self.entries().iter().any(|(.., limit)| limit.as_ref().is_some_and(|limit| !limit.is_constant()))
     }
 
-    fn to_texts(&self) -> LimitTexts {
+    /// Formats the limits so that [`RateLimits::parse`] reads them back.
+    pub fn to_texts(&self) -> LimitTexts {
         let [down, up, total] =
             [&self.down, &self.up, &self.total].map(|limit| Some(limit.as_ref()?.to_string()));
         LimitTexts { down, up, total, window: None, is_own: self.is_self_imposed }

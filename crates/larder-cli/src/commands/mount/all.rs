@@ -11,7 +11,7 @@ use larder_core::{Error, ErrorKind, Result};
 use larder_daemon::clock::tick;
 use larder_daemon::config::data_directory::{contains_drive, create_private};
 use larder_daemon::control::client;
-use larder_daemon::drive::mount_table;
+use larder_daemon::drive::mount_table::{self, MountEntry};
 use larder_daemon::drive::projects_folder::ProjectsFolder;
 use larder_daemon::ready::Ready;
 use larder_daemon::remote::credentials::RegisteredServer;
@@ -96,6 +96,12 @@ pub fn mounted_folder(data: &Path) -> Option<PathBuf> {
     // A project may also be mounted on its own somewhere else, so pick the folder that is marked as holding
     // all projects.
     folders.find(|folder| ProjectsFolder::find(folder).is_some())
+}
+
+/// Returns the folder that holds the data directories of all projects, if `mount` is one of those projects.
+pub fn data_folder(mount: &MountEntry) -> Option<&Path> {
+    let data = mount.source.parent().filter(|data| data.join(LOCK_FILE).exists())?;
+    ProjectsFolder::find(mount.dir.parent()?).map(|_| data)
 }
 
 /// Locks the folder that holds the data directories.

@@ -10,6 +10,7 @@ mod connect;
 pub mod delegated;
 mod project_mount;
 mod remount;
+pub mod shared_change;
 pub mod umount;
 
 use super::serve::plan;
@@ -156,6 +157,7 @@ impl MountArgs {
         };
         let mut store = context.store_in(Some(source.clone()))?;
         store.fetching.pause_blocks_readers = policy.paused_reads == Some(PausedReads::Wait);
+        store.inherits_settings = assigned_project().is_some();
         store.conflicts = policy.conflicts.map(ConflictPolicy::from).unwrap_or_default();
         let mount = MountPlan { source, dir: dir.to_path_buf(), options, is_optional: false };
         if mount.options.iter().any(|option| option == REMOUNT_OPTION) {
