@@ -2,10 +2,11 @@
 //! effect, or may even take effect later. Every statement must therefore be safe to run twice, and safe to
 //! run after a statement that was issued later.
 
-use super::tls_stream::Connector;
+use super::tls_stream::{Connector, PlainPassword};
 use super::url::PostgresUrl;
 use larder_core::{Error, Result};
 use std::collections::HashMap;
+use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -86,7 +87,7 @@ pub(super) struct Database {
 
 impl Database {
     pub(super) fn new(url: &PostgresUrl) -> Result<Self> {
-        Ok(Self { tls: url.tls.connector()?, url: url.clone(), preferred_host: 0.into(), failures: 0.into() })
+        Ok(Self { tls: Connector::new(url)?, url: url.clone(), preferred_host: 0.into(), failures: 0.into() })
     }
 
     async fn connect(&self) -> Result<Session> {
@@ -226,6 +227,11 @@ pub(super) async fn with_timeout<T>(
 
 /// Converts a PostgreSQL error. Source of the codes: the PostgreSQL documentation, "Error Codes".
 fn convert_error(error: tokio_postgres::Error) -> Error {
+    let io_error = std::error::Error::source(&error).and_then(|source| source.downcast_ref::<io::Error>());
+    if io_error.and_then(io::Error::get_ref).is_some_and(|cause| cause.is::<PlainPassword>()) {
+        return Error::denied(PlainPassword.to_string())
+            .with_hint("use scram-sha-256 in pg_hba.conf, or add sslmode=verify-full to the URL");
+    }
     match error.as_db_error() {
         Some(rejection) if ["28000", "28P01", "3D000", "42501"].contains(&rejection.code().code()) => {
             Error::denied(rejection.message())

@@ -1,7 +1,7 @@
 //! The PostgreSQL backend, which stores a drive's WAL tail and decides which server is its primary.
 //!
 //! - `url` parses the database URL, `tls` decides which certificates to trust, and `tls_stream` encrypts the
-//!   connection.
+//!   connection and keeps the password from unverified servers.
 //! - `connection` runs statements, each with a timeout, on the host that accepts writes.
 //! - `candidate` creates the tables, watches the current primary, and takes over from it.
 //! - `primary_lease` represents one term as primary, with its lease and its WAL tail rows.

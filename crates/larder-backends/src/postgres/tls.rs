@@ -1,14 +1,13 @@
 //! Decides which database certificates to trust. Certificates are verified only with `sslmode=verify-full`,
 //! which has the same meaning as in libpq.
 
-use super::tls_stream::Connector;
 use larder_core::{Error, Result};
 use larder_http::client::{system_certificates, tls_builder};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -23,14 +22,14 @@ pub(super) enum TlsMode {
 }
 
 impl TlsMode {
-    pub(super) fn connector(&self) -> Result<Connector> {
+    pub(super) fn client_config(&self) -> Result<ClientConfig> {
         let config = tls_builder()?;
         let trusted = match self {
             Self::Unverified => {
                 let any =
                     Arc::new(AnyCertificate(config.crypto_provider().signature_verification_algorithms));
                 let config = config.dangerous().with_custom_certificate_verifier(any);
-                return Ok(Connector::new(config.with_no_client_auth()));
+                return Ok(config.with_no_client_auth());
             }
             Self::System => system_certificates(),
             Self::Roots(file) => CertificateDer::pem_file_iter(file)
@@ -39,7 +38,7 @@ impl TlsMode {
         };
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted);
-        Ok(Connector::new(config.with_root_certificates(roots).with_no_client_auth()))
+        Ok(config.with_root_certificates(roots).with_no_client_auth())
     }
 }
 

@@ -1,36 +1,74 @@
-//! Adapts `rustls` for `tokio-postgres`, with channel binding for SCRAM.
+//! Adapts `rustls` for `tokio-postgres`, with channel binding for SCRAM. `tokio-postgres-rustls` provides
+//! this too, but pulls in a complete X.509 parser to read one field.
 //!
-//! `tokio-postgres-rustls` provides this too, but pulls in a complete X.509 parser to read one field.
+//! `tokio-postgres` sends the password in plain text to any server that asks for it, and has no option
+//! against that. This module therefore negotiates TLS itself, so that unencrypted connections also pass
+//! through [`Stream`], which refuses to send the password to a server whose certificate was not verified.
 
+use super::tls::TlsMode;
+use super::url::PostgresUrl;
 use ring::digest::{self, SHA256, SHA384, SHA512};
-use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use std::convert::Infallible;
-use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use std::{fmt, io};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio_postgres::Socket;
+use tokio_postgres::config::SslMode;
 use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
 use tokio_rustls::TlsConnector;
 
-/// Starts TLS on connections to a database.
+/// Asks whether the server supports TLS. Source: the PostgreSQL documentation, "Message Formats".
+const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
+
+/// Starts TLS on connections to a database, as far as `sslmode` asks for it.
 #[derive(Clone)]
-pub(super) struct Connector(TlsConnector);
+pub(super) struct Connector {
+    tls: TlsConnector,
+    ssl_mode: SslMode,
+    /// The `PasswordMessage` with the password in plain text, if the server must not get it.
+    forbidden_message: Option<Arc<[u8]>>,
+}
 
 /// The TLS handshake with one host.
 pub(super) struct Handshake {
-    tls: TlsConnector,
+    connector: Connector,
     host: String,
 }
 
-/// An encrypted connection.
-pub(super) struct Stream(tokio_rustls::client::TlsStream<Socket>);
+/// A connection, with or without TLS.
+pub(super) struct Stream {
+    transport: Box<dyn Transport>,
+    certificate_hash: Option<Vec<u8>>,
+    forbidden_message: Option<Arc<[u8]>>,
+}
+
+trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
+
+/// The error for an unverified server that asks for the password in plain text.
+#[derive(Debug)]
+pub(super) struct PlainPassword;
+
+impl fmt::Display for PlainPassword {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the database asks for the password in plain text, but its certificate is not verified")
+    }
+}
+
+impl std::error::Error for PlainPassword {}
 
 impl Connector {
-    pub(super) fn new(config: ClientConfig) -> Self {
-        Self(Arc::new(config).into())
+    pub(super) fn new(url: &PostgresUrl) -> larder_core::Result<Self> {
+        let password = url.hosts[0].get_password().filter(|_| matches!(url.tls, TlsMode::Unverified));
+        let forbidden_message = password.map(|password| {
+            let length = 4 + password.len() as u32 + 1;
+            [b"p", &length.to_be_bytes()[..], password, b"\0"].concat().into()
+        });
+        Ok(Self { tls: Arc::new(url.tls.client_config()?).into(), ssl_mode: url.ssl_mode, forbidden_message })
     }
 }
 
@@ -41,7 +79,7 @@ impl MakeTlsConnect<Socket> for Connector {
 
     fn make_tls_connect(&mut self, host: &str) -> Result<Handshake, Infallible> {
         // This is also called for connections without TLS, so the name is only checked in the handshake.
-        Ok(Handshake { tls: self.0.clone(), host: host.to_owned() })
+        Ok(Handshake { connector: self.clone(), host: host.to_owned() })
     }
 }
 
@@ -50,19 +88,34 @@ impl TlsConnect<Socket> for Handshake {
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>;
 
-    fn connect(self, socket: Socket) -> Self::Future {
+    fn connect(self, mut socket: Socket) -> Self::Future {
+        let Connector { tls, ssl_mode, forbidden_message } = self.connector;
         Box::pin(async move {
-            let name = ServerName::try_from(self.host).map_err(io::Error::other)?;
-            self.tls.connect(name, socket).await.map(Stream)
+            if ssl_mode != SslMode::Disable {
+                socket.write_all(&SSL_REQUEST).await?;
+                if socket.read_u8().await? == b'S' {
+                    let name = ServerName::try_from(self.host).map_err(io::Error::other)?;
+                    let encrypted = tls.connect(name, socket).await?;
+                    let chain = encrypted.get_ref().1.peer_certificates();
+                    let certificate_hash = chain.and_then(|chain| end_point_hash(chain.first()?));
+                    return Ok(Stream {
+                        transport: Box::new(encrypted),
+                        certificate_hash,
+                        forbidden_message,
+                    });
+                }
+                if ssl_mode != SslMode::Prefer {
+                    return Err(io::Error::other("the server does not support TLS"));
+                }
+            }
+            Ok(Stream { transport: Box::new(socket), certificate_hash: None, forbidden_message })
         })
     }
 }
 
 impl TlsStream for Stream {
     fn channel_binding(&self) -> ChannelBinding {
-        let (_, session) = self.0.get_ref();
-        let hash = session.peer_certificates().and_then(|chain| end_point_hash(chain.first()?));
-        hash.map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
+        self.certificate_hash.clone().map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
     }
 }
 
@@ -105,7 +158,7 @@ impl AsyncRead for Stream {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, into)
+        Pin::new(&mut self.transport).poll_read(context, into)
     }
 }
 
@@ -115,15 +168,19 @@ impl AsyncWrite for Stream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, bytes)
+        // During authentication, each message is flushed on its own, so it begins a write.
+        if self.forbidden_message.as_ref().is_some_and(|message| bytes.starts_with(message)) {
+            return Poll::Ready(Err(io::Error::other(PlainPassword)));
+        }
+        Pin::new(&mut self.transport).poll_write(context, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
+        Pin::new(&mut self.transport).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
+        Pin::new(&mut self.transport).poll_shutdown(context)
     }
 }
 

@@ -5,7 +5,7 @@ use larder_core::{Error, Result};
 use std::fmt;
 use std::str::FromStr;
 use tokio_postgres::Config;
-use tokio_postgres::config::{SslMode, TargetSessionAttrs};
+use tokio_postgres::config::{Host, SslMode, SslNegotiation, TargetSessionAttrs};
 
 /// The drive name used if the URL does not specify one.
 const DEFAULT_NAME: &str = "larder";
@@ -18,6 +18,8 @@ pub struct PostgresUrl {
     /// The settings for each host.
     pub(super) hosts: Vec<Config>,
     pub(super) tls: TlsMode,
+    /// Whether TLS is off, preferred or required.
+    pub(super) ssl_mode: SslMode,
     /// The drive's name, which distinguishes drives that share a database.
     pub(super) name: String,
     /// The hosts and database name, which are safe to display.
@@ -25,6 +27,11 @@ pub struct PostgresUrl {
 }
 
 impl PostgresUrl {
+    /// Returns true if the URL has a password.
+    pub fn has_password(&self) -> bool {
+        self.hosts.iter().any(|host| host.get_password().is_some())
+    }
+
     /// Uses `password` if the URL has none.
     pub fn or_password(mut self, password: &[u8]) -> Self {
         for host in self.hosts.iter_mut().filter(|host| host.get_password().is_none()) {
@@ -69,11 +76,23 @@ impl FromStr for PostgresUrl {
         let hosts = hosts.split(',').map(|host| {
             let url = format!("postgres://{user}@{host}/{database}?{}", other_parameters.join("&"));
             let mut config = url.parse::<Config>().map_err(|e| invalid_url().with_source(e))?;
-            config.ssl_mode(ssl_mode).target_session_attrs(TargetSessionAttrs::ReadWrite);
-            config.application_name("larder");
+            let is_local = config.get_hosts().iter().all(|host| matches!(host, Host::Unix(_)));
+            if is_local && ssl_mode != SslMode::Require {
+                config.ssl_mode(SslMode::Disable);
+            } else {
+                // This hands each new socket straight to `tls_stream`, which applies the real `ssl_mode`.
+                config.ssl_mode(SslMode::Require).ssl_negotiation(SslNegotiation::Direct);
+            }
+            config.target_session_attrs(TargetSessionAttrs::ReadWrite).application_name("larder");
             Ok(config)
         });
-        Ok(Self { hosts: hosts.collect::<Result<_>>()?, tls, name: name.into(), display: display.into() })
+        Ok(Self {
+            hosts: hosts.collect::<Result<_>>()?,
+            tls,
+            ssl_mode,
+            name: name.into(),
+            display: display.into(),
+        })
     }
 }
 

@@ -1,11 +1,13 @@
 //! Tests primary leases and WAL tails against a real PostgreSQL server that gets killed, paused, replaced and
 //! rolled back.
 
-use larder_backends::postgres::{Candidate, LeaseTimes, PrimaryLease, ServerIdentity};
+use larder_backends::postgres::{Candidate, LeaseTimes, PostgresUrl, PrimaryLease, ServerIdentity};
 use larder_core::{ErrorKind, Result};
 use larder_store::log::backup::{TailRow, TailStore};
 use larder_testkit::Random;
 use larder_testkit::postgres::{Machine, Postgres};
+use std::io::{Read, Write};
+use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -294,7 +296,7 @@ fn database_passwords_and_certificates_are_verified() {
     server.sql("CREATE ROLE guarded LOGIN SUPERUSER PASSWORD 'secret'");
     let poll = |query: &str, password: &[u8]| {
         let url = format!("postgres://guarded@{}/postgres?{query}", server.address());
-        let url: larder_backends::postgres::PostgresUrl = url.parse()?;
+        let url: PostgresUrl = url.parse()?;
         Candidate::new(&url.or_password(password), identity("a"))?.poll()
     };
     eventually(|| poll("", b"secret").ok());
@@ -317,4 +319,30 @@ fn database_passwords_and_certificates_are_verified() {
     let trusting = format!("sslmode=verify-full&sslrootcert={}", certificate.display());
     eventually(|| poll(&trusting, b"secret").ok());
     assert!(poll("sslmode=verify-full", b"secret").is_err(), "the system does not trust it");
+
+    let rules = "local all all trust\nhost all all all password\n";
+    std::fs::write(server.data_dir().join("pg_hba.conf"), rules).expect("the file is written");
+    server.sql("SELECT pg_reload_conf()");
+    let refused = eventually(|| poll("sslmode=require", b"secret").err());
+    assert!(refused.to_string().contains("plain text"), "{refused}");
+    eventually(|| poll(&trusting, b"secret").ok());
+}
+
+#[test]
+fn unverified_server_does_not_get_the_password_by_asking() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let url = format!("postgres://larder:secret@{}/db", listener.local_addr().expect("it is bound"));
+    let impostor = std::thread::spawn(move || {
+        let (mut socket, _) = listener.accept()?;
+        socket.read_exact(&mut [0; 8])?;
+        // Decline TLS, and send `AuthenticationCleartextPassword`.
+        socket.write_all(b"NR\0\0\0\x08\0\0\0\x03")?;
+        let mut received = Vec::new();
+        socket.read_to_end(&mut received).map(|_| String::from_utf8_lossy(&received).into_owned())
+    });
+    let url: PostgresUrl = url.parse().expect("the URL is valid");
+    let polled = Candidate::new(&url, identity("a")).and_then(|mut candidate| candidate.poll());
+    let received = impostor.join().expect("no panic").expect("the client closes the connection");
+    assert!(received.contains("larder") && !received.contains("secret"), "{received:?}");
+    assert_eq!(error_kind(polled), Some(ErrorKind::Denied));
 }

@@ -20,7 +20,11 @@ impl Config {
         let Some(text) = options.cluster.as_ref().or(in_file) else { return Ok(None) };
         let origin = self.origin(options.cluster.is_some(), "cluster");
         let url: PostgresUrl = text.parse().map_err(|error: Error| error.context(&origin))?;
-        let rejection = if backup.url.is_none() || backup.key.is_none() {
+        let is_on_command_line = options.cluster.is_some()
+            && std::env::var_os("LARDER_CLUSTER").is_none_or(|in_environment| in_environment != **text);
+        let rejection = if url.has_password() && is_on_command_line {
+            "must not contain the password, because other users could see it there: put it in PGPASSWORD"
+        } else if backup.url.is_none() || backup.key.is_none() {
             "requires the same --backup and --backup-key on all servers; generate a key with `openssl \
              rand -hex 32 > FILE`"
         } else if backup.url.as_deref().and_then(as_directory).is_some() {
@@ -36,5 +40,22 @@ impl Config {
             }));
         };
         Err(Error::invalid(format!("{origin} {rejection}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_a_password_on_the_command_line_without_echoing_it() {
+        let backup = BackupConfig { url: Some("s3://b/p".into()), key: Some([0; 32]), ..Default::default() };
+        for url in ["postgres://u:secret@db/larder", "postgres://u@db/larder?password=secret"] {
+            let config = Config::parse(&format!("cluster = {url:?}"), "larder.toml".into()).expect(url);
+            config.database(&ServerOptions::default(), &backup).expect("`ps` does not show the file");
+            let options = ServerOptions { cluster: Some(url.into()), ..ServerOptions::default() };
+            let error = config.database(&options, &backup).expect_err(url).to_string();
+            assert!(error.contains("PGPASSWORD") && !error.contains("secret"), "{error}");
+        }
     }
 }
