@@ -147,7 +147,7 @@ pub struct RoomOffer {
     pub files: Vec<RoomFile>,
     /// The signature over the offer's metadata.
     pub signature: Option<String>,
-    /// The hash of the content.
+    /// The hash of the content. Omit it to keep it from the server: receivers need only `hash_signature`.
     pub file_hash: Option<String>,
     pub hash_signature: Option<String>,
 }

@@ -129,6 +129,7 @@ impl Participant {
         }
         let hash = validate_field("file_hash", &offer.file_hash)?;
         let hash_signature = validate_field("hash_signature", &offer.hash_signature)?;
+        let has_hash = hash.is_some() || hash_signature.is_some();
         let has_metadata = offer.transfer_id.is_none() || !offer.filename.is_empty();
         // Validating a long list takes a few milliseconds, so do it without holding the room's lock.
         let entry = has_metadata.then(|| offer::validate(&offer, &shared.deps.limits)).transpose()?;
@@ -152,7 +153,7 @@ impl Participant {
         };
         for transfer in room.transfers.iter_mut().filter(|transfer| transfer.entry.offer_id == id) {
             let entry = &mut transfer.entry;
-            if hash.is_some() && (&entry.file_hash, &entry.hash_signature) != (&hash, &hash_signature) {
+            if has_hash && (&entry.file_hash, &entry.hash_signature) != (&hash, &hash_signature) {
                 entry.file_hash.clone_from(&hash);
                 entry.hash_signature.clone_from(&hash_signature);
                 transfer.notification.get_or_insert(Notification::Change);

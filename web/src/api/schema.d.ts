@@ -4466,7 +4466,7 @@ export interface components {
              */
             chunk_size?: number | null;
             /**
-             * @description The hash of the content.
+             * @description The hash of the content. Omit it to keep it from the server: receivers need only `hash_signature`.
              * @default null
              */
             file_hash?: string | null;

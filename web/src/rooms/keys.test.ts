@@ -25,6 +25,10 @@ test("an unknown word or a short prefix is reported", () => {
   expect(parseCode("4827-apple-fox-ri-stone")).toBe("ri");
 });
 
+test("a long code has twelve words", () => {
+  expect(parseCode(`4827${"-fox".repeat(12)}`)).toEqual({ room: "4827", words: Array(12).fill("fox") });
+});
+
 test("a generated code can be parsed", () => {
   const code = generateCode();
   expect(parseCode([code.room, ...code.words].join("-"))).toEqual(code);

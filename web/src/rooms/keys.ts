@@ -8,6 +8,8 @@ import wordList from "../../../crates/larder-client/src/room/words.txt?raw";
 
 const WORDS = wordList.trim().split("\n");
 const WORDS_PER_CODE = 4;
+/** The length of a code from `larder send --long-code`. */
+const WORDS_PER_LONG_CODE = 12;
 /** No two words share a prefix of this length. */
 const UNIQUE_PREFIX_LENGTH = 4;
 /** Memory in KiB, passes, lanes and key length. They must match `larder-client/src/room/code.rs`. */
@@ -38,7 +40,7 @@ export function generateCode(): Code {
 export function parseCode(input: string): Code | string {
   const text = input.replace(/^.*\/rooms\/|\?[^#]*/g, "").toLowerCase();
   const [room = "", ...parts] = text.match(/\d+|\p{L}+/gu) ?? [];
-  if (!/^[1-9]\d{3}$/.test(room) || parts.length !== WORDS_PER_CODE) return "";
+  if (!/^[1-9]\d{3}$/.test(room) || ![WORDS_PER_CODE, WORDS_PER_LONG_CODE].includes(parts.length)) return "";
   const words = parts.map((part) =>
     WORDS.find((word) => (part.length < UNIQUE_PREFIX_LENGTH ? word === part : word.startsWith(part))),
   );

@@ -120,17 +120,15 @@ describe("offers", () => {
     expect(api.offer).toHaveBeenCalledOnce();
   });
 
-  test("a receiver who can verify the file gets its signed hash", async () => {
+  test("a receiver who can verify the file gets only the signature of its hash", async () => {
     const { api, id, accepted, pushTransfer } = await setUpOffer();
     const posted = new Promise((resolve) =>
       api.offer.mockImplementation(async (_, body) => (resolve(body), transfer())),
     );
     await pushTransfer(accepted({ verifies: true }));
-    const file_hash = bytesToHex(blake3(BYTES));
     expect(await posted).toEqual({
       transfer_id: id,
-      file_hash,
-      hash_signature: sign(["hash", id, file_hash]),
+      hash_signature: sign(["hash", id, bytesToHex(blake3(BYTES))]),
     });
   });
 

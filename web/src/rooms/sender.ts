@@ -185,8 +185,8 @@ export function createSender({ client, hasParcel, onError }: SenderDeps) {
         return abandonOffer(id, content);
       }
     }
-    const file_hash = bytesToHex(hash.digest());
-    const update = { transfer_id: id, file_hash, hash_signature: room()?.sign(["hash", id, file_hash]) };
+    // Send only the signature. With the hash itself, the server could guess the content of a short file.
+    const update = { transfer_id: id, hash_signature: room()?.sign(["hash", id, bytesToHex(hash.digest())]) };
     // A restarted server receives the hash together with the offer.
     offer.body = { ...offer.body, ...update };
     if (offeredContent(id)) await client.postOffer(update).catch(() => {});
@@ -285,7 +285,7 @@ export function createSender({ client, hasParcel, onError }: SenderDeps) {
 /** Hashing is slower than the relay, so the hash is computed only for a receiver who can verify it. */
 function needsHash(transfer: Transfer): boolean {
   const canVerify = transfer.verifies || canGoDirect(transfer);
-  return canVerify && !transfer.file_hash && (!isFinished(transfer) || transfer.status === "completed");
+  return canVerify && !transfer.hash_signature && (!isFinished(transfer) || transfer.status === "completed");
 }
 
 function isSamePart(a: PartRequest, b: PartRequest): boolean {

@@ -11,6 +11,10 @@ use std::str::FromStr;
 /// The English words of BIP 39, one on each line.
 const WORDS: &str = include_str!("words.txt");
 const WORD_COUNT: usize = 2048;
+/// The number of words in a code that people can say aloud, which has 44 random bits.
+const SHORT_CODE_WORDS: usize = 4;
+/// The number of words in a code that the server cannot guess offline, which has 132 random bits.
+const LONG_CODE_WORDS: usize = 12;
 /// Every word is uniquely identified by this many leading letters.
 const DISTINCT_CHARS: usize = 4;
 /// The maximum number of digits in a room number.
@@ -19,21 +23,23 @@ const MAX_DIGITS: usize = 16;
 const MEMORY_KIB: u32 = 19_456;
 const PASSES: u32 = 2;
 
-/// A room number and four words, such as `4827-apple-fox-river-stone`.
+/// A room number and four or twelve words, such as `4827-apple-fox-river-stone`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RoomCode {
     pub(super) room_id: String,
-    /// The four words, joined by `-`.
+    /// The words, joined by `-`.
     words: String,
 }
 
 impl RoomCode {
-    /// Returns a new code, whose words have 44 random bits.
-    pub(super) fn random(random: fn(&mut [u8])) -> Self {
-        let mut bytes = [0; 10];
+    /// Returns a new code.
+    pub(super) fn random(random: fn(&mut [u8]), is_long: bool) -> Self {
+        let count = if is_long { LONG_CODE_WORDS } else { SHORT_CODE_WORDS };
+        let mut bytes = vec![0; 2 * (1 + count)];
         random(&mut bytes);
         let number = |at: usize| usize::from(u16::from_le_bytes([bytes[2 * at], bytes[2 * at + 1]]));
-        let words: Vec<&str> = (1..5).filter_map(|at| WORDS.lines().nth(number(at) % WORD_COUNT)).collect();
+        let words: Vec<&str> =
+            (1..=count).filter_map(|at| WORDS.lines().nth(number(at) % WORD_COUNT)).collect();
         Self { room_id: (1000 + number(0) % 9000).to_string(), words: words.join("-") }
     }
 
@@ -55,7 +61,9 @@ impl FromStr for RoomCode {
         let typed =
             rest.split(|character: char| !character.is_alphanumeric()).filter(|word| !word.is_empty());
         let typed: Vec<&str> = typed.collect();
-        if !(1..=MAX_DIGITS).contains(&room_id.len()) || typed.len() != 4 {
+        if !(1..=MAX_DIGITS).contains(&room_id.len())
+            || ![SHORT_CODE_WORDS, LONG_CODE_WORDS].contains(&typed.len())
+        {
             return Err(Error::invalid("this is not a valid room code").with_hint(hint));
         }
         let mut words = Vec::new();
@@ -179,7 +187,9 @@ mod tests {
         let prefixes: HashSet<&str> =
             WORDS.lines().map(|word| &word[..word.len().min(DISTINCT_CHARS)]).collect();
         assert_eq!((prefixes.len(), WORDS.lines().count()), (WORD_COUNT, WORD_COUNT));
-        assert_eq!(RoomCode::random(|bytes| bytes.fill(255)).to_string(), "3535-zoo-zoo-zoo-zoo");
+        assert_eq!(RoomCode::random(|bytes| bytes.fill(255), false).to_string(), "3535-zoo-zoo-zoo-zoo");
+        let long = format!("3535{}", "-zoo".repeat(12)).parse::<RoomCode>().expect("the code is valid");
+        assert!(RoomCode::random(|bytes| bytes.fill(255), true) == long);
     }
 
     #[test]

@@ -389,12 +389,14 @@ impl Receiver<'_> {
     async fn store(&self, offer: &Offer, transfer: &RoomTransfer, staged: &StagedContent) -> Result<()> {
         loop {
             self.fetch(transfer, &staged.incoming).await?;
-            let expected = self.expected_hash(offer, &transfer.transfer_id).await?;
+            let incoming = staged.incoming.clone();
+            let hash = run_blocking(move || Ok(incoming.lock().hash())).await?;
+            let is_intact = self.is_expected_hash(offer, &transfer.transfer_id, &hash).await;
             let StagedContent { incoming, published, .. } = staged.clone();
             let is_stored = run_blocking(move || {
                 let mut incoming = incoming.lock();
                 if published.lock().is_none() {
-                    if expected.is_some_and(|expected| expected != incoming.hash()) {
+                    if !is_intact {
                         return incoming.clear().map(|()| false);
                     }
                     *published.lock() = Some(incoming.publish()?);
@@ -411,20 +413,16 @@ impl Receiver<'_> {
         }
     }
 
-    /// Returns the expected hash of the content, which may only arrive after the last part.
-    async fn expected_hash(&self, offer: &Offer, id: &str) -> Result<Option<String>> {
+    /// Returns true if `hash` is the hash of the offered content. Waits for the sender's signature, which may
+    /// only arrive after the last part.
+    async fn is_expected_hash(&self, offer: &Offer, id: &str, hash: &str) -> bool {
         if !offer.is_signed {
-            return Ok(self.room.view.borrow().transfer(id).and_then(|transfer| transfer.file_hash.clone()));
+            let view = self.room.view.borrow();
+            let expected = view.transfer(id).and_then(|transfer| transfer.file_hash.as_deref());
+            return expected.is_none_or(|expected| expected == hash);
         }
-        let hashed = self
-            .room
-            .wait_for(|view| view.transfer(id).filter(|current| current.file_hash.is_some()).cloned());
-        let RoomTransfer { file_hash, hash_signature, .. } = hashed.await;
-        let statement = Statement::Hash(file_hash.as_deref().unwrap_or_default());
-        if !self.room.keys.verify(&offer.entry.offer_id, statement, hash_signature.as_deref()) {
-            return Err(tampering_error("the hash is not signed with the code".to_owned()));
-        }
-        Ok(file_hash)
+        let signature = self.room.wait_for(|view| view.transfer(id)?.hash_signature.clone()).await;
+        self.room.keys.verify(&offer.entry.offer_id, Statement::Hash(hash), Some(&signature))
     }
 
     /// Receives the missing parts, and requests a part again if it fails to decrypt.

@@ -33,6 +33,8 @@ pub(super) const ID_PREFIX_DIGITS: usize = 16;
 pub struct SendOptions {
     /// The room to use, or `None` to create a new one.
     pub code: Option<RoomCode>,
+    /// True if a new room gets a code of twelve words instead of four.
+    pub has_long_code: bool,
     /// True if the client has an account, and so can create rooms.
     pub can_create_room: bool,
     /// Keep serving further receivers until the client is shut down.
@@ -56,7 +58,9 @@ pub fn send(
     run(Box::pin(async {
         let mut room = match &options.code {
             Some(code) => RoomClient::new(client, settings, code.clone(), &purpose)?,
-            None => client.unless_shut_down(new_room(client, settings, &purpose)).await?,
+            None => {
+                client.unless_shut_down(new_room(client, settings, &purpose, options.has_long_code)).await?
+            }
         };
         room.creates_room = options.can_create_room;
         let sender = Sender {
@@ -82,10 +86,12 @@ async fn new_room<'a>(
     client: &'a ApiClient,
     settings: RoomSettings<'a>,
     purpose: &[u8],
+    has_long_code: bool,
 ) -> Result<RoomClient<'a>> {
     let mut retries = 0;
     loop {
-        let room = RoomClient::new(client, settings, RoomCode::random(settings.random), purpose)?;
+        let code = RoomCode::random(settings.random, has_long_code);
+        let room = RoomClient::new(client, settings, code, purpose)?;
         match room.create_room().await {
             Err(error) if is_room_number_taken(&error) && retries < MAX_ROOM_NUMBER_RETRIES => retries += 1,
             Err(error) if error.kind() != ErrorKind::Unavailable || !settings.wait_forever => {
@@ -385,7 +391,7 @@ impl Sender<'_> {
         Ok(Some(OutgoingPart { path, body, digest }))
     }
 
-    /// Hashes any content that receivers have skipped, and adds the hash to each offer once it is known.
+    /// Hashes any content that receivers have skipped, and signs the hash for each offer once it is known.
     async fn publish_hash(&self) -> Result<()> {
         let content = &self.content;
         let mut changes = self.room.view.subscribe();
@@ -417,7 +423,8 @@ impl Sender<'_> {
     async fn send_hash(&self, offer_id: String, hash: &str) -> Result<()> {
         let offer = RoomOffer {
             hash_signature: Some(self.room.keys.sign(&offer_id, Statement::Hash(hash))),
-            file_hash: Some(hash.to_owned()),
+            // With the hash itself, the server could recognize known files and guess short ones.
+            file_hash: self.room.settings.is_plain.then(|| hash.to_owned()),
             transfer_id: Some(offer_id),
             ..RoomOffer::default()
         };
@@ -442,7 +449,7 @@ impl Sender<'_> {
             let id = &transfer.transfer_id;
             // Canceling does not affect a completed transfer, so its receiver would keep waiting for the
             // hash.
-            let lacks_hash = transfer.status == RoomStatus::Completed && transfer.file_hash.is_none();
+            let lacks_hash = transfer.status == RoomStatus::Completed && transfer.hash_signature.is_none();
             let reason = reason.or(lacks_hash.then_some("the sender canceled it"));
             let report = RoomReport { error: reason.map(str::to_owned), ..RoomReport::default() };
             let _ = match reason {

@@ -360,6 +360,9 @@ fn each_receiver_of_a_broadcast_offer_gets_its_own_transfer() {
         RoomOffer { transfer_id: Some(offer_id.clone()), file_hash: Some("ab".into()), ..Default::default() };
     anna.offer(hash);
     assert_eq!(ben.transfer(&id).file_hash.as_deref(), Some("ab"));
+    let hash_signature = Some("cd".to_owned());
+    anna.offer(RoomOffer { transfer_id: Some(offer_id.clone()), hash_signature, ..Default::default() });
+    assert_eq!(ben.transfer(&id).hash_signature.as_deref(), Some("cd"), "the signature needs no hash");
     let same = RoomOffer { transfer_id: Some(offer_id.clone()), ..file_offer(5) };
     assert_eq!(error_kind(ben.participant.offer(same.clone())), Exists);
     assert_eq!(error_kind(anna.participant.offer(RoomOffer { file_size: 6, ..same.clone() })), Exists);

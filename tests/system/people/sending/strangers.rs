@@ -114,6 +114,17 @@ fn wrong_code_reveals_nothing_about_a_room() {
 }
 
 #[test]
+fn long_code_works_like_a_short_one() {
+    let world = World::new();
+    world.create_file("letter", 10);
+    let sender = world.send(&["letter", "--long-code"]);
+    assert_eq!(sender.field("code").split('-').count(), 13);
+    world.receive(&sender).ok();
+    sender.assert_succeeds();
+    world.assert_arrived("letter");
+}
+
+#[test]
 fn relay_cannot_read_a_cli_transfer() {
     let world = World::new();
     write_secret(&world);
@@ -131,6 +142,9 @@ fn relay_cannot_read_a_cli_transfer() {
     world.assert_arrived("plans");
     recorded.extend(world.sender_proxy.record());
     assert!(recorded.len() > 2 * MIB && !contains(&recorded, SECRET) && !contains(&recorded, &words));
+    let content = SECRET.repeat(2 * MIB / SECRET.len());
+    let hash = blake3::hash(content.as_bytes()).to_string();
+    assert!(!contains(&recorded, &hash), "the hash would let the server guess the content");
 
     // Only the user can allow an unencrypted transfer.
     let sender = world.send(&["plans", "--plain"]);
@@ -162,7 +176,7 @@ fn relay_cannot_modify_a_cli_transfer() {
         ([r#""sealed""#, r#""xxxxxx""#], "encryption differs"),
         // Substitute the second part for the first.
         (["bytes=0-", "bytes=983080-"], "arrived corrupted"),
-        ([r#""hash_signature""#, r#""hash_xxxxxxxxx""#], "hash is not signed"),
+        ([r#"null,"hash_signature":""#, r#""","hash_signature":"00"#], "arrived corrupted"),
     ] {
         world.receiver_proxy.edit(Some(edit));
         rejected(reason);

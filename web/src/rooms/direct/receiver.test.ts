@@ -11,13 +11,12 @@ const encode = (text: string) => new TextEncoder().encode(text);
 
 /** An accepted transfer of the text "hello". The fake worker uses a file's content as its hash. */
 function accepted(fields: Partial<Transfer> = {}): Transfer {
-  const hash = { file_hash: "hello", hash_signature: sign(["hash", "offer", "hello"]) };
   return transfer({
     receiver_id: "self",
     accepted: true,
     status: "active",
     direct: true,
-    ...hash,
+    hash_signature: sign(["hash", "offer", "hello"]),
     ...fields,
   });
 }
@@ -129,7 +128,7 @@ test("bytes beyond the accepted size are not written", async () => {
 
 test("a complete file is not saved before its hash has arrived", async () => {
   const { disk, pushTransfer, receive } = await setUp();
-  await receive(accepted({ file_hash: null, hash_signature: null }));
+  await receive(accepted({ hash_signature: null }));
   expect(disk).toEqual({ partial: "hello", saved: undefined });
   await pushTransfer(accepted());
   expect(disk.saved).toBe("hello");

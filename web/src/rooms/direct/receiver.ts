@@ -113,7 +113,7 @@ class Download {
     try {
       if (!(await this.open())) return;
       if (await this.fetchAndVerify()) {
-        const isVerified = Boolean(this.transfer?.file_hash);
+        const isVerified = Boolean(this.transfer?.hash_signature);
         await this.files.save(id, filename, close);
         if (!isVerified) return this.deps.onNotice(texts().unchecked(filename));
         const signature = this.room.sign(["receipt", id]);
@@ -184,10 +184,11 @@ class Download {
       // If the sender left without sending a hash, the file is as trustworthy as a regular download.
       const hasLeft = () =>
         this.transfer?.status === "completed" && !this.client.participant(this.offer.sender_id)?.online;
-      await until(() => this.isAbandoned || Boolean(this.transfer?.file_hash) || hasLeft());
+      await until(() => this.isAbandoned || Boolean(this.transfer?.hash_signature) || hasLeft());
       if (this.isAbandoned) return false;
-      const { file_hash, hash_signature, status } = this.transfer!;
-      if (!file_hash || hash_signature === this.room.sign(["hash", this.offer.offer_id, hash])) return true;
+      const { hash_signature, status } = this.transfer!;
+      const expected = this.room.sign(["hash", this.offer.offer_id, hash]);
+      if (!hash_signature || hash_signature === expected) return true;
       if (fetches === MAX_FETCHES || status === "completed")
         throw new Error(texts().damaged(this.offer.filename));
       this.position = await this.worker.run("reset");

@@ -25,6 +25,9 @@ pub struct SendArgs {
     /// Use an existing room instead of creating one, for example to resume an interrupted transfer
     #[arg(long, value_name = "CODE|LINK")]
     room: Option<String>,
+    /// Use a code of twelve words instead of four, which even a well-funded server operator cannot guess
+    #[arg(long, conflicts_with = "room")]
+    long_code: bool,
     /// Keep sending to more receivers until you press Ctrl-C
     #[arg(long)]
     keep: bool,
@@ -66,7 +69,12 @@ impl SendArgs {
                 may_still_be_downloading.set(may_still_be_downloading.get() || !is_verified);
             }
         };
-        let options = SendOptions { code, can_create_room: !server.is_guest, keep_open: self.keep };
+        let options = SendOptions {
+            code,
+            has_long_code: self.long_code,
+            can_create_room: !server.is_guest,
+            keep_open: self.keep,
+        };
         let session = RoomSession { context, options: &self.options, server: &server, on_event };
         match session.run(client, |client, settings| send(client, settings, files, options)) {
             // With `--keep`, Ctrl-C is the normal way to stop.
