@@ -69,3 +69,22 @@ fn drive_ten_times_larger_than_its_disk_works() {
     server.stop();
     home.assert_no_panic();
 }
+
+#[test]
+fn drive_stops_at_four_times_its_disk_by_default() {
+    if let Some(reason) = missing_requirement(true, &["mount", "umount"]) {
+        return skip(&reason);
+    }
+    if !is_root() {
+        return skip("only root can mount a small disk");
+    }
+    let (bucket, _) = bucket_in_memory();
+    let home = backup_env(&["--backup", &bucket.url("home")]);
+    let _disk = SmallDisk::with_size(home.data_dir(), 48);
+    let server = home.start();
+    let request = br#"<propfind xmlns="DAV:"><prop><quota-available-bytes/></prop></propfind>"#;
+    let quota = server.client().ok("PROPFIND", "/dav/home/", &[("Depth", "0")], request).text();
+    let available = quota.split(['<', '>']).find_map(|text| text.parse::<usize>().ok());
+    assert!(available.is_some_and(|bytes| (3 * 48 * MIB..=4 * 48 * MIB).contains(&bytes)), "{quota}");
+    server.stop();
+}

@@ -169,7 +169,7 @@ impl BackupRecord {
         let settings = BackupSettings {
             interval_ns: self.numbers.lag_ns.unwrap_or(defaults.interval_ns),
             retention_ns: self.numbers.keep_ns.unwrap_or(defaults.retention_ns),
-            drive_bytes: self.numbers.drive_bytes.unwrap_or(defaults.drive_bytes),
+            drive_bytes: self.numbers.drive_bytes,
             offloads: self.offloads(),
             local_bytes: self.local_bytes(),
             files: TLS_FILES.map(str::to_owned).to_vec(),

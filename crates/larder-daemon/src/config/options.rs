@@ -220,7 +220,7 @@ pub struct BackupOptions {
     /// disk. A backup in a directory is used for offloading only if this is set [default: off]
     #[arg(long, env = "LARDER_BACKUP_LOCAL_SIZE", value_name = "SIZE")]
     pub backup_local_size: Option<String>,
-    /// Capacity that a drive with a backup reports to `df` and devices [default: 100TiB]
+    /// Maximum size of a drive that offloads to its backup [default: four times the size of the disk]
     #[arg(long, env = "LARDER_DRIVE_SIZE", value_name = "SIZE")]
     pub drive_size: Option<String>,
     /// Restore the drive from the backup in a directory or at s3://BUCKET/PREFIX if the data directory is
@@ -305,8 +305,9 @@ pub struct MountOptions {
 /// Policies for a mount of a server's project. Policies that are not given keep their current values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Args, Serialize, Deserialize)]
 pub struct MountPolicy {
-    /// What happens when an application reads a file whose fetch is paused: "fetch" downloads the data anyway,
-    /// and "wait" blocks until the fetch is resumed, for up to --reader-deadline seconds [default: fetch]
+    /// What happens when an application reads a file whose fetch is paused: "fetch" downloads the data
+    /// anyway, and "wait" blocks until the fetch is resumed, for up to --reader-deadline seconds [default:
+    /// fetch]
     #[arg(long, value_enum, value_name = "POLICY", hide_possible_values = true, env = "LARDER_PAUSED_READS")]
     #[arg(help_heading = "Mount options")]
     pub paused_reads: Option<PausedReads>,

@@ -510,7 +510,12 @@ impl ChunkStore for LogStore {
     }
 
     fn check_space(&self, len: u64) -> Result<()> {
-        self.retry_after_gc(len, || check_fits(len, self.free_bytes()?))
+        self.retry_after_gc(len, || {
+            if let Some(backup) = &self.backup {
+                backup.check_capacity(len)?;
+            }
+            check_fits(len, self.free_bytes()?)
+        })
     }
 }
 

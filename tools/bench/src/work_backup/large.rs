@@ -70,7 +70,8 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     File::create(&image)?.set_len(disk)?;
     output(Command::new("mkfs.ext4").args(["-q", "-m", "0", "-b", "4096"]).arg(&image))?;
     output(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(env.dir("drive")?))?;
-    let server = env.start("drive", &env.backup_flags())?;
+    let flags = [env.backup_flags(), vec!["--drive-size".into(), "100TiB".into()]].concat();
+    let server = env.start("drive", &flags)?;
     write(&server, &files, table)?;
     env.run("drive", "backup run")?;
     browse(&server, &files, table)?;

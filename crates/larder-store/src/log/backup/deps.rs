@@ -41,8 +41,9 @@ pub struct BackupSettings {
     pub interval_ns: i64,
     /// The backup retention: how long earlier restore points are kept, in nanoseconds.
     pub retention_ns: i64,
-    /// The capacity of the drive in bytes, which is the maximum size of the log.
-    pub drive_bytes: u64,
+    /// The capacity of the drive in bytes, which is the maximum size of the log. If `None`, it is derived
+    /// from the size of the disk when the store is opened.
+    pub drive_bytes: Option<u64>,
     /// Whether data may be offloaded. If false, the capacity of the drive is that of its disk.
     pub offloads: bool,
     /// The target for the log's local disk usage in bytes. If `None`, data is offloaded only when the disk is
@@ -57,7 +58,7 @@ impl Default for BackupSettings {
         Self {
             interval_ns: 60 * SECOND_NS,
             retention_ns: 30 * DAY_NS,
-            drive_bytes: 100 << 40,
+            drive_bytes: None,
             offloads: true,
             local_bytes: None,
             files: Vec::new(),

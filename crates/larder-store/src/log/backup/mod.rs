@@ -35,9 +35,9 @@ use super::format::superblock::Version;
 use super::maintenance::access::Throttle;
 use super::settings::{LogDeps, LogSettings};
 use super::slot;
-use crate::chunks::{FetchCallback, check_fits};
+use crate::chunks::FetchCallback;
 use fetcher::Fetcher;
-use larder_core::{ChunkId, DAY_NS, Error, Result, Timestamp};
+use larder_core::{ChunkId, DAY_NS, Error, ErrorKind, Result, Timestamp};
 use offloader::Offloader;
 use parking_lot::Mutex;
 use std::path::Path;
@@ -57,6 +57,8 @@ const MAX_TAIL_BYTES: u64 = 1 << 30;
 const CHECK_INTERVAL_NS: i64 = 7 * DAY_NS;
 /// The number of segments that an automatic check covers between two uploads.
 const SEGMENTS_PER_TICK: usize = 8;
+/// The default capacity of a drive that offloads, as a multiple of the size of its disk.
+const DEFAULT_CAPACITY_DISKS: u64 = 4;
 
 /// The backup of an open store. All calls block.
 ///
@@ -68,6 +70,8 @@ pub struct LogBackup {
     uploader: Mutex<Uploader>,
     offloader: Arc<Offloader>,
     fetcher: Arc<Fetcher>,
+    /// The maximum size of the log while the drive offloads.
+    capacity_bytes: u64,
     /// Bytes of chunks that may be written before the next check.
     bytes_until_check: AtomicU64,
     automatic_check: Mutex<AutomaticCheck>,
@@ -114,6 +118,10 @@ pub(super) fn open(
         remote.update(|local| local.has_tail = false)?;
     }
     engine.change_format(|_| Version::Four)?;
+    let capacity_bytes = match backup.settings.drive_bytes {
+        Some(bytes) => bytes,
+        None => default_capacity_bytes(disk.free_bytes()?.1, engine.log_bytes()?),
+    };
     let context = Arc::new(BackupContext::new(engine.clone(), remote, backup, tail));
     let mut uploader = Uploader::new(context.clone());
     if let Some(restored) = restored {
@@ -128,11 +136,18 @@ pub(super) fn open(
             uploader: Mutex::new(uploader),
             offloader,
             fetcher,
+            capacity_bytes,
             bytes_until_check: AtomicU64::new(0),
             automatic_check: Mutex::new(AutomaticCheck::Unknown),
             quarantine_lock: Mutex::default(),
         },
     ))
+}
+
+/// Returns the capacity of a drive whose operator has not chosen one. It bounds the bill for the bucket, but
+/// leaves room in a drive that is already larger, for example after a restore to a small disk.
+fn default_capacity_bytes(disk_bytes: u64, log_bytes: u64) -> u64 {
+    disk_bytes.saturating_mul(DEFAULT_CAPACITY_DISKS).max(log_bytes.saturating_add(disk_bytes))
 }
 
 impl LogBackup {
@@ -381,7 +396,17 @@ impl LogBackup {
         if is_limited_by_disk || !self.context.backup.settings.offloads || !self.offloader.supports_holes() {
             return Ok(None);
         }
-        Ok(Some(self.context.backup.settings.drive_bytes.saturating_sub(self.context.engine.log_bytes()?)))
+        Ok(Some(self.capacity_bytes.saturating_sub(self.context.engine.log_bytes()?)))
+    }
+
+    /// Returns `NoSpace` if `len` more bytes would exceed the drive's capacity.
+    pub(super) fn check_capacity(&self, len: u64) -> Result<()> {
+        let Some(free) = self.available_bytes()?.filter(|free| *free < len) else { return Ok(()) };
+        let message = format!(
+            "not enough space for {len} bytes: only {free} are free until the server's `drive-size` \
+             setting is raised"
+        );
+        Err(Error::new(ErrorKind::NoSpace, message))
     }
 
     /// Makes room for `len` bytes of chunks. If the disk is full of data that has not been backed up yet, the
@@ -398,7 +423,7 @@ impl LogBackup {
             return Ok(());
         }
         let engine = &self.context.engine;
-        self.available_bytes()?.map_or(Ok(()), |free| check_fits(len, free))?;
+        self.check_capacity(len)?;
         if self.context.tail.is_some() {
             engine.appender.wait_durable(engine.appender.end())?;
             while self.context.unsent_bytes() > MAX_TAIL_BYTES {
@@ -466,5 +491,15 @@ impl LogBackup {
     /// Waits for chunk `id` if it is being fetched.
     pub(super) fn wait_for_chunk(&self, id: &ChunkId) -> Result<()> {
         self.fetcher.wait_for_chunk(id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn default_capacity_follows_the_disk_and_leaves_room_in_a_larger_drive() {
+        assert_eq!([0, 300, 5000].map(|log_bytes| default_capacity_bytes(100, log_bytes)), [400, 400, 5100]);
     }
 }

@@ -119,3 +119,12 @@ fn bulk_uploads_take_few_requests_and_chunk_reads_take_one() {
     println!("restore: {before:?}; 20 chunks of 256 KiB: {gets} GETs, {got_bytes} bytes");
     assert!((20..=22).contains(&gets) && got_bytes <= 20 * (330 << 10));
 }
+
+#[test]
+fn full_drive_names_the_setting_to_raise() {
+    let mut machine = Machine::new();
+    machine.settings.drive_bytes = Some(1 << 20);
+    let error =
+        larder_store::ChunkStore::check_space(&*machine.open(), 2 << 20).expect_err("it is too small");
+    assert!(error.kind().is_full() && error.to_string().contains("`drive-size`"), "{error}");
+}
