@@ -47,7 +47,7 @@ impl Reply {
         Self::new(status, Content::Json(text.into()))
     }
 
-    /// Sets the session cookie to `secret`, or deletes the cookie if it is `None`.
+    /// Sets the session cookie to `secret`, or deletes the cookie and the browser's cache if it is `None`.
     pub(crate) fn with_cookie(self, secret: Option<String>) -> Self {
         Self { cookie: Some(SessionCookie(secret)), ..self }
     }
@@ -142,6 +142,10 @@ impl Reply {
             response.extensions_mut().insert(token);
         }
         if let Some(cookie) = self.cookie {
+            if cookie.0.is_none() {
+                // Browsers cache thumbnails without revalidating them, so they would outlive the session.
+                response.headers_mut().insert("clear-site-data", HeaderValue::from_static("\"cache\""));
+            }
             response.extensions_mut().insert(cookie);
         }
         response

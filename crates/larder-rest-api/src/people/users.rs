@@ -91,7 +91,7 @@ pub(crate) fn me(call: &ApiCall) -> HandlerResult {
     let account = call.services.records().user(&caller.user)?.record;
     let totp = account.has_totp();
     let csrf_token = caller.session().map(BrowserSession::csrf_token);
-    let Account { name, server_role, quota_bytes, passkeys, needs_passkey, .. } = account;
+    let Account { name, quota_bytes, passkeys, needs_passkey, .. } = account;
     // Credentials that are limited to one project must not reveal anything about the others.
     let quota = quota_bytes.filter(|_| caller.only_project.is_none());
     let used = caller.only_project.is_none().then(|| call.services.drives().used_by(&name)).transpose()?;
@@ -103,7 +103,7 @@ pub(crate) fn me(call: &ApiCall) -> HandlerResult {
     });
     Ok(Reply::ok(&Me {
         user: name,
-        server_role,
+        server_role: caller.server_role,
         quota,
         used,
         storage,

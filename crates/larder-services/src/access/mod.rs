@@ -80,7 +80,14 @@ pub fn authorize(
         ProjectAction::Manage => (is_admin || role == Some(Role::Owner), "only owners may do that"),
         ProjectAction::Administer => (is_admin, "only admins may do that"),
     };
-    if is_allowed { Ok(()) } else { Err(Error::denied(denial)) }
+    if !is_allowed {
+        return Err(Error::denied(denial));
+    }
+    if action == ProjectAction::Manage && caller.is_from_login_link() {
+        let error = Error::denied("a browser that was added with a code cannot manage projects");
+        return Err(error.with_code(ErrorCode::RecentLoginRequired).with_hint("log in with your password"));
+    }
+    Ok(())
 }
 
 /// A project that a caller referred to by ID or name.

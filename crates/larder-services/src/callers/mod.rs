@@ -70,7 +70,7 @@ pub struct Caller {
     /// The name of the user. For the operator (someone who runs commands on the server's machine), this is
     /// the user on whose behalf the command acts.
     pub user: String,
-    /// The role on the whole server.
+    /// The role on the whole server. A session from a login link never has the role of an admin.
     pub server_role: ServerRole,
     /// The scope of the credentials.
     pub scopes: Scopes,
@@ -136,6 +136,11 @@ impl Caller {
             Credentials::Session(session) => Some(session),
             Credentials::Password(_) | Credentials::Token(_) | Credentials::Operator => None,
         }
+    }
+
+    /// Returns true if the caller's session was created by a login link.
+    pub(crate) fn is_from_login_link(&self) -> bool {
+        self.session().is_some_and(|session| session.is_from_link)
     }
 
     /// Returns the key of the token or the session, under which the last use is recorded.
@@ -342,9 +347,9 @@ impl Callers {
             Credentials::Session(session) => self.live_session(&session.key)?.is_some(),
         };
         Ok(exists
-            && self
-                .active_account(&caller.user)?
-                .is_some_and(|account| account.server_role == caller.server_role))
+            && self.active_account(&caller.user)?.is_some_and(|account| {
+                account.server_role == caller.server_role || caller.is_from_login_link()
+            }))
     }
 
     /// Like [`Callers::revalidate`], for use during a long request. If a record cannot be read, the

@@ -3,7 +3,8 @@
 //!
 //! Each user has at most one link, and only the hash of its secret is kept, in memory. A session created from
 //! a link never counts as recently authenticated. Otherwise one link could create the next, and a photo of a
-//! screen would be enough to take over the account.
+//! screen would be enough to take over the account. For the same reason, it has neither the rights of an
+//! admin nor those of a project's owner.
 
 use super::Logins;
 use super::sessions::SessionOrigin;

@@ -12,7 +12,8 @@
 use super::Logins;
 use crate::callers::{Caller, Credentials, RECENT_LOGIN_WINDOW};
 use crate::records::{
-    BrowserSession, LastUse, Precondition, RecordChanges, Scopes, Stored, Token, UnknownFields, Versioned,
+    BrowserSession, LastUse, Precondition, RecordChanges, Scopes, ServerRole, Stored, Token, UnknownFields,
+    Versioned,
 };
 use crate::retry;
 use larder_core::{Error, Result, Timestamp};
@@ -123,7 +124,7 @@ impl Logins {
         let Some(account) = self.callers.active_account(&session.user)? else { return Ok(None) };
         Ok(Some(Caller {
             user: session.user.clone(),
-            server_role: account.server_role,
+            server_role: if session.is_from_link { ServerRole::User } else { account.server_role },
             scopes: Scopes::Admin,
             only_project: None,
             credentials: Credentials::Session(session),

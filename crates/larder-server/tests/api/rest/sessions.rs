@@ -59,7 +59,8 @@ fn session_can_list_and_revoke_its_users_sessions() {
     let again = send(&world, Ok(&ann), &format!("DELETE /api/auth/sessions/{id}"), &[], &Value::Null);
     again.assert_problem(404, "not-found");
     assert_eq!(current_flags(&ann), [json!(true)]);
-    ok(&world, &ann, "POST /api/auth/logout", Value::Null);
+    let logout = send(&world, Ok(&ann), "POST /api/auth/logout", &[], &Value::Null);
+    assert_eq!((logout.status, logout.header("clear-site-data")), (204, Some("\"cache\"")));
     assert!(!world.services.callers().is_still_valid(&ann));
     assert_eq!(current_flags(&caller(&world, "vic")), [json!(false)]);
 }

@@ -1,9 +1,9 @@
 //! Tests login links, which log in another browser.
 
 use super::{begin, caller};
-use crate::support::{PASSWORD, SECOND, add_home_member, error_kind, log_in, services};
-use larder_core::{ErrorKind, Role};
-use larder_services::NewPassword;
+use crate::support::{PASSWORD, SECOND, add_home_member, add_project, error_kind, log_in, services};
+use larder_core::{ErrorCode, ErrorKind, Role};
+use larder_services::{HOME, NewPassword, ProjectAction};
 use std::sync::Barrier;
 
 #[test]
@@ -36,6 +36,29 @@ fn link_works_once_and_is_not_a_recent_login() {
     let phone = caller(&services, &sessions[0].1).expect("the session is valid");
     assert_eq!(phone.user, "ann");
     assert_eq!(error_kind(services.logins().create_login_link(&phone)), ErrorKind::Denied);
+}
+
+#[test]
+fn session_from_a_link_is_neither_admin_nor_owner() {
+    let (services, _) = services();
+    add_home_member(&services, "ann", Role::Owner);
+    add_home_member(&services, "ben", Role::Editor);
+    let foreign = add_project(&services, &log_in(&services, "ben").expect("the password is right"), "ben").id;
+    let ann = caller(&services, &begin(&services, "ann").1).expect("the session is valid");
+    let (_, secret) = services.logins().create_login_link(&ann).expect("the user logged in recently");
+    let (_, cookie) = services.logins().log_in_with_link("ann", &secret, None).expect("the link works");
+    let phone = caller(&services, &cookie).expect("the session is valid");
+    assert!(ann.is_admin() && !phone.is_admin() && services.callers().is_still_valid(&phone));
+
+    let check = |caller, project, action| services.access().check(caller, project, action);
+    check(&ann, &foreign, ProjectAction::Manage).expect("an admin manages all projects");
+    assert_eq!(error_kind(check(&phone, &foreign, ProjectAction::Manage)), ErrorKind::NotFound);
+    assert_eq!(error_kind(check(&phone, HOME, ProjectAction::Administer)), ErrorKind::Denied);
+    let denied = check(&phone, HOME, ProjectAction::Manage).expect_err("owners need their password");
+    assert_eq!(denied.code(), ErrorCode::RecentLoginRequired);
+    for action in [ProjectAction::Write, ProjectAction::Share] {
+        check(&phone, HOME, action).expect("the phone uses the files");
+    }
 }
 
 #[test]
