@@ -15,9 +15,9 @@
 //! | DELETE | [`delete`] | one commit, however large the folder |
 //! | MKCOL | [`mkcol`] | |
 //! | LOCK, UNLOCK | [`locking`] | mounts honor the same locks |
-//! | PROPFIND, PROPPATCH | [`propfind`], [`proppatch`] | streamed responses, exact property values, atomic updates |
-//! | REPORT | [`report`] | favorites, for Nextcloud clients |
-//! | OPTIONS | [`options`] | Allow lists the methods this user may use on the resource |
+//! | PROPFIND, PROPPATCH | [`propfind`], [`proppatch`] | streamed responses, exact property values, atomic
+//! updates | | REPORT | [`report`] | favorites, for Nextcloud clients | | OPTIONS | [`options`] | Allow lists
+//! the methods this user may use on the resource |
 //!
 //! [`shared`] serves share links, and [`archive`] serves whole folders as zip archives.
 //!
@@ -77,7 +77,7 @@ pub use failure::{Reason, error_response};
 pub use history::restore_point::RequestedRestorePoint;
 pub use methods::put::AssembleUpload;
 pub use path::{DavProject, ProjectView, RequestScope, RequestedProjects, other_normalizations};
-pub use shared::{DropFolder, FilePublisher, ShareService, SharedNode};
+pub use shared::{DropFolder, FilePublisher, ShareService, SharedNode, UploadMeter};
 pub use xml_writer::XmlWriter;
 
 use bytes::Bytes;

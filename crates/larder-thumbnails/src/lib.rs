@@ -1,13 +1,14 @@
 //! Generates and caches thumbnails for file listings and photo galleries.
 //!
-//! Start with [`Thumbnails`], which generates a thumbnail of a [`ThumbnailSource`] on demand in one of the sizes in
-//! [`ThumbnailSize`], and caches it under its [`ThumbnailKey`]. Thumbnails can always be regenerated, so they
-//! are not backed up, and `cache` evicts the least recently used ones.
+//! Start with [`Thumbnails`], which generates a thumbnail of a [`ThumbnailSource`] on demand in one of the
+//! sizes in [`ThumbnailSize`], and caches it under its [`ThumbnailKey`]. Thumbnails can always be
+//! regenerated, so they are not backed up, and `cache` evicts the least recently used ones.
 //!
 //! Image decoders are large, and their input comes from anyone who can add a file. They therefore run in a
 //! sandboxed child process that has no access to files or the network, and limited memory and time. The child
 //! is the current binary, which must call [`decoder()`] at the start of `main`.
 //!
+//! - `cpus` shares the CPUs fairly between users.
 //! - `process` spawns the child process, and `decoder` is its entry point.
 //! - `sandbox` sets up the sandbox, and `render` decodes and scales the image.
 //! - `tool` runs installed tools to extract an image from a video, an audio file or a document.
@@ -26,7 +27,7 @@
 //!         return Ok(code);
 //!     }
 //!     let thumbnails = Thumbnails::new("thumbnails".into(), cipher);
-//!     if let Some(image) = thumbnails.get(photo, ThumbnailSize::covering(200))? {
+//!     if let Some(image) = thumbnails.get(photo, ThumbnailSize::covering(200), "anna")? {
 //!         println!("the thumbnail has {} bytes", image.len());
 //!     }
 //!     Ok(ExitCode::SUCCESS)
@@ -36,6 +37,7 @@
 #![warn(unreachable_pub)]
 
 mod cache;
+mod cpus;
 mod decoder;
 mod process;
 mod render;
@@ -46,12 +48,12 @@ pub use decoder::decoder;
 
 use bytes::Bytes;
 use cache::ThumbnailCache;
-use larder_core::{Error, NodeId, Result, hex, stop};
-use parking_lot::{Condvar, Mutex};
+use cpus::Cpus;
+use larder_core::{Error, NodeId, Result, hex};
+use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 use tool::ExternalTool;
 
 /// The maximum size of an image to decode, in bytes. The child process needs memory for both the file and its
@@ -59,8 +61,6 @@ use tool::ExternalTool;
 const MAX_IMAGE_BYTES: u64 = 64 << 20;
 /// The maximum number of undecodable contents that are remembered. On overflow, all are forgotten.
 const MAX_UNDECODABLE: usize = 20_000;
-/// How often a request that is waiting for a CPU checks whether it has been canceled.
-const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The size of a thumbnail, given as the length of its longer side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -168,9 +168,7 @@ pub struct Thumbnails {
     /// The contents that a decoder has rejected. They are not stored on disk, because a tool reports
     /// a missing codec or a lack of threads in the same way as corrupt content.
     undecodable: Mutex<HashSet<ThumbnailKey>>,
-    /// The number of CPUs available for decoding.
-    free_cpus: Mutex<usize>,
-    cpu_released: Condvar,
+    cpus: Cpus,
 }
 
 impl fmt::Debug for Thumbnails {
@@ -182,23 +180,27 @@ impl fmt::Debug for Thumbnails {
 impl Thumbnails {
     /// Creates a cache in `folder`, which is created when the first thumbnail is stored.
     pub fn new(folder: PathBuf, cipher: Box<dyn ThumbnailCipher>) -> Self {
-        let free_cpus = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
             cache: ThumbnailCache::new(folder),
             cipher,
             undecodable: Mutex::default(),
-            free_cpus: Mutex::new(free_cpus),
-            cpu_released: Condvar::new(),
+            cpus: Cpus::new(std::thread::available_parallelism().map_or(1, usize::from)),
         }
     }
 
     /// Returns a thumbnail as JPEG, or as PNG if the image has transparency. Returns `None` if the content
-    /// cannot be decoded or is too large. May block for up to a minute on a busy machine.
+    /// cannot be decoded or is too large. May block for up to a minute on a busy machine, where `user` takes
+    /// turns with other users.
     ///
     /// # Errors
     /// `Unavailable` if the decoder could not start or was killed; errors from reading the content, and from
     /// [`larder_core::stop::check`].
-    pub fn get(&self, content: &dyn ThumbnailSource, size: ThumbnailSize) -> Result<Option<Vec<u8>>> {
+    pub fn get(
+        &self,
+        content: &dyn ThumbnailSource,
+        size: ThumbnailSize,
+        user: &str,
+    ) -> Result<Option<Vec<u8>>> {
         let key = content.key();
         let name = key.file_name(size);
         if let Some(ciphertext) = self.cache.read(&name)
@@ -216,7 +218,7 @@ impl Thumbnails {
             return Ok(None);
         }
         let thumbnail = {
-            let _permit = self.acquire_cpu()?;
+            let _permit = self.cpus.acquire(user)?;
             match tool.map(|tool| tool.extract_image(content)).transpose()? {
                 None => process::generate(size, |input| process::send(content, input))?,
                 Some(Some(image)) => process::generate(size, |input| process::write(&image, input))?,
@@ -233,26 +235,5 @@ impl Thumbnails {
             undecodable.insert(key);
         }
         Ok(thumbnail)
-    }
-
-    /// Waits until a CPU is available.
-    fn acquire_cpu(&self) -> Result<CpuPermit<'_>> {
-        let mut free_cpus = self.free_cpus.lock();
-        while *free_cpus == 0 {
-            self.cpu_released.wait_for(&mut free_cpus, CANCEL_POLL_INTERVAL);
-            stop::check()?;
-        }
-        *free_cpus -= 1;
-        Ok(CpuPermit(self))
-    }
-}
-
-/// A permit to use one CPU for decoding.
-struct CpuPermit<'a>(&'a Thumbnails);
-
-impl Drop for CpuPermit<'_> {
-    fn drop(&mut self) {
-        *self.0.free_cpus.lock() += 1;
-        self.0.cpu_released.notify_one();
     }
 }

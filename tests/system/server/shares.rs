@@ -6,7 +6,7 @@ use crate::support::server::{Server, TestEnv};
 use crate::support::{eventually, missing_requirement, skip};
 use serde_json::{Value, json};
 use std::fs::{self, File, OpenOptions};
-use std::io::{Seek, SeekFrom, Write};
+use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -299,4 +299,24 @@ fn upload_link_stops_at_its_byte_limit() {
     assert!(head.contains(" 413 "), "the body must not be requested: {head}");
     let upload = |body| status(&server, &path, &["-XPUT", "-H", "Transfer-Encoding: chunked", "-d", body]);
     assert_eq!(["123456", "12345", "1234", "1"].map(upload), ["201", "413", "201", "403"]);
+}
+
+#[test]
+fn aborted_uploads_use_up_an_upload_link() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let (_, link) = share(&env, &["home", "--upload", "--size", "10B"]);
+    let abort = || {
+        let mut socket = std::net::TcpStream::connect(server.address()).expect("the server listens");
+        let head = format!("PUT {link}/a HTTP/1.1\r\nHost: {}\r\nContent-Length: 10", server.address());
+        socket.write_all(format!("{head}\r\n\r\n123456789").as_bytes()).expect("the request is sent");
+        socket.shutdown(std::net::Shutdown::Write).expect("the socket is open");
+        let _ = socket.read_to_end(&mut Vec::new());
+    };
+    let is_rejected = || {
+        abort();
+        let announced = "Content-Length: 10\r\nExpect: 100-continue\r\n";
+        Client::anonymous(server.address()).open(&format!("PUT {link}/a"), announced).1.contains(" 413 ")
+    };
+    assert!(eventually(is_rejected));
 }

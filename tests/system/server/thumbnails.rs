@@ -70,6 +70,21 @@ fn thumbnails_are_cacheable_jpegs() {
 }
 
 #[test]
+fn share_links_serve_thumbnails_unless_they_count_downloads() {
+    let env = TestEnv::new();
+    let server = env.start();
+    server.client().ok("PUT", "/dav/home/a.gif", &[], GIF);
+    let through_link = |share: &str| {
+        let json = [("Content-Type", "application/json")];
+        let created = server.client().ok("POST", "/api/projects/home/shares", &json, share.as_bytes()).json();
+        let (_, secret) = created["link"].as_str().and_then(|link| link.split_once("/s/")).expect("a link");
+        Client::anonymous(server.address()).ok("GET", &format!("/s/{secret}/a.gif?thumb=256"), &[], b"").body
+    };
+    assert!(through_link(r#"{"path":""}"#).starts_with(JPEG_MAGIC));
+    assert_eq!(through_link(r#"{"path":"","downloads":1}"#), GIF, "a thumbnail must not use up a download");
+}
+
+#[test]
 fn thumbnails_belong_to_their_file_and_are_deleted_with_it() {
     let env = TestEnv::new();
     let server = env.start();

@@ -172,7 +172,8 @@ async fn store(
     if let Some(reader) = &old_content {
         state = copy_old_range(&queue, state, reader, 0..plan.start).await?;
     }
-    let received_body = receive(&queue, body, state, MAX_FILE_BYTES.saturating_sub(plan.start)).await?;
+    let received_body =
+        receive(&queue, body, state, MAX_FILE_BYTES.saturating_sub(plan.start), &|_| true).await?;
     let Some(reader) = old_content else {
         return queue.call(move || finish(&call, plan, received_body.into_sink()?)).await;
     };
@@ -187,6 +188,7 @@ pub(crate) async fn receive_new(
     call: &DavCall,
     body: Incoming,
     max_bytes: u64,
+    meter: &(dyn Fn(u64) -> bool + Sync),
 ) -> Result<ReceivedBody<UploadState>, Failure> {
     let drive = &call.service.drive;
     let len_bytes = body.size_hint().exact();
@@ -199,7 +201,7 @@ pub(crate) async fn receive_new(
         let drive = drive.clone();
         call.queue.call::<_, Error>(move || drive.quota().check_room(len_bytes)).await?;
     }
-    receive(&call.queue, body, UploadState::new(call), max_bytes.min(MAX_FILE_BYTES)).await
+    receive(&call.queue, body, UploadState::new(call), max_bytes.min(MAX_FILE_BYTES), meter).await
 }
 
 /// Copies a range of the old file into the upload. Each step is bounded, so the copy stops if the client
@@ -345,15 +347,17 @@ impl UploadState {
     }
 }
 
-/// Reads the body, which begins at the offset `start` of the file.
+/// Reads the body, and passes the length of each frame to `meter` before storing it.
 ///
 /// # Errors
-/// 413 if the file would exceed [`MAX_FILE_BYTES`]; 400 if the connection breaks; errors from the drive.
+/// 413 if the body exceeds `max_bytes` or `meter` returns false; 400 if the connection breaks; errors from
+/// the drive.
 async fn receive(
     queue: &UserQueue,
     mut body: Incoming,
     state: UploadState,
     max_bytes: u64,
+    meter: &(dyn Fn(u64) -> bool + Sync),
 ) -> Result<ReceivedBody<UploadState>, Failure> {
     let mut writer = BodyWriter::new(queue, state);
     let mut remaining = max_bytes;
@@ -361,6 +365,9 @@ async fn receive(
         let frame = frame.map_err(|error| Failure::bad_request(format!("request body: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
         remaining = remaining.checked_sub(data.len() as u64).ok_or_else(too_large)?;
+        if !meter(data.len() as u64) {
+            return Err(too_large());
+        }
         writer.push(data).await?;
     }
     Ok(writer.finish().await?)

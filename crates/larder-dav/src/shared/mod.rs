@@ -8,7 +8,7 @@
 
 mod uploads;
 
-pub use uploads::{DropFolder, FilePublisher};
+pub use uploads::{DropFolder, FilePublisher, UploadMeter};
 
 use crate::archive;
 use crate::body::Body;
@@ -59,7 +59,7 @@ pub struct SharedNode {
     pub description: String,
     /// How many more bytes visitors can upload to the folder, or 0 if it accepts no uploads.
     pub upload_bytes_left: u64,
-    /// True if the page of a folder shows thumbnails.
+    /// True if the link serves thumbnails, and the page of a folder shows them.
     pub shows_thumbnails: bool,
 }
 
@@ -195,9 +195,14 @@ fn link_user_name(id: &str) -> String {
     format!("link {id}")
 }
 
-/// Returns the path of a URL with the id of the link in place of its secret.
+/// Returns a URL with the ID of the link in place of its secret. The query is dropped unless the link serves
+/// thumbnails, because handlers read it only to choose a thumbnail.
 fn redact_secret(uri: &Uri, shared: &SharedNode) -> Uri {
-    uri.path().replacen(&*shared.secret.to_string_lossy(), &shared.id, 1).parse().unwrap_or_default()
+    let mut url = uri.path().replacen(&*shared.secret.to_string_lossy(), &shared.id, 1);
+    if let Some(query) = uri.query().filter(|_| shared.shows_thumbnails) {
+        url = format!("{url}?{query}");
+    }
+    url.parse().unwrap_or_default()
 }
 
 /// Returns the path segments of the URL that follow the link's secret.

@@ -25,11 +25,16 @@ type Rejection = Box<Response<Body>>;
 /// differs from the target's if that name is taken.
 pub type FilePublisher = Arc<dyn Fn(FinalizedUpload, &Actor, WriteTarget) -> Result<Name> + Send + Sync>;
 
+/// A callback that counts received bytes before they are stored. It returns false to reject the file, and
+/// must not block.
+pub type UploadMeter = Box<dyn Fn(u64) -> bool + Send + Sync>;
+
 /// A shared folder, opened for one request that uploads files to it.
 pub struct DropFolder {
     call: Arc<DavCall>,
     folder: NodeId,
     publisher: FilePublisher,
+    meter: UploadMeter,
     /// The size at which a file is rejected early, in bytes. The publisher enforces the link's total.
     max_file_bytes: u64,
     /// Memory for bytes that have arrived and are not stored yet.
@@ -47,6 +52,7 @@ impl ShareService {
         head: request::Parts,
         shared: SharedNode,
         publisher: FilePublisher,
+        meter: UploadMeter,
     ) -> Result<DropFolder, Rejection> {
         let request_line = RequestLine::new(head.method.clone(), redact_secret(&head.uri, &shared));
         let prepare = async {
@@ -58,6 +64,7 @@ impl ShareService {
                 call,
                 folder,
                 publisher,
+                meter,
                 max_file_bytes,
                 _reservation: reservation,
             })
@@ -110,7 +117,7 @@ impl DropFolder {
     }
 
     async fn receive(&self, name: Name, body: Incoming) -> Result<Name, Failure> {
-        let received = put::receive_new(&self.call, body, self.max_file_bytes).await?;
+        let received = put::receive_new(&self.call, body, self.max_file_bytes, &self.meter).await?;
         let call = self.call.clone();
         let parent = self.folder;
         let publisher = self.publisher.clone();

@@ -50,9 +50,10 @@ pub(crate) async fn response(
     let thumbnails = call.service.settings.thumbnails.clone();
     let file = node.clone();
     let project = call.service.settings.projects[call.service.project].id_offset;
+    let user = call.user.name.clone();
     let generate = move || match thumbnails {
         Some(thumbnails) if may_generate(&drive, &file, size)? => {
-            thumbnails.get(&FileContent { reader: drive.reader(&file)?, drive, project, file }, size)
+            thumbnails.get(&FileContent { reader: drive.reader(&file)?, drive, project, file }, size, &user)
         }
         _ => Ok(None),
     };

@@ -158,11 +158,16 @@ impl Shares {
         if upload_bytes_left == 0 {
             return Ok(upload_page::limit_reached_page());
         }
+        let meter = {
+            let services = self.auth.services().clone();
+            let link = link.clone();
+            Box::new(move |bytes| services.shares().count_received(&link, bytes))
+        };
         let services = self.auth.services().clone();
         let publish = move |content, actor: &Actor, target| {
             services.shares().publish_upload(&link, content, actor, target)
         };
-        upload_page::response(&self.service, request, shared, Arc::new(publish)).await
+        upload_page::response(&self.service, request, shared, Arc::new(publish), meter).await
     }
 
     /// Serves a file or folder, as long as the link has downloads left.

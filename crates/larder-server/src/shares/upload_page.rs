@@ -8,7 +8,7 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use http::{Method, Request, StatusCode, header};
 use larder_core::{Error, Name, Result};
-use larder_dav::{DropFolder, FilePublisher, ShareService, SharedNode};
+use larder_dav::{DropFolder, FilePublisher, ShareService, SharedNode, UploadMeter};
 use larder_http::pages::escape_html;
 
 /// The methods allowed on an upload link.
@@ -16,7 +16,8 @@ const ALLOWED_METHODS: &str = "GET, HEAD, POST, PUT";
 /// The query parameter with the number of files that were added.
 const ADDED_PARAM: &str = "added=";
 
-/// Handles a request for a link that accepts uploads. `publisher` adds the files to the folder.
+/// Handles a request for a link that accepts uploads. `publisher` adds the files to the folder, and `meter`
+/// counts their bytes as they arrive.
 ///
 /// # Errors
 /// `NotFound` for any attempt to read the folder's contents.
@@ -25,6 +26,7 @@ pub(crate) async fn response(
     request: Request<RequestBody>,
     shared: SharedNode,
     publisher: FilePublisher,
+    meter: UploadMeter,
 ) -> Result<Response> {
     let (head, body) = request.into_parts();
     let is_link_root = head.uri.path().trim_end_matches('/').split('/').count() == 3;
@@ -47,7 +49,7 @@ pub(crate) async fn response(
     let content_type =
         head.headers.get(header::CONTENT_TYPE).and_then(|content_type| content_type.to_str().ok());
     let content_type = content_type.unwrap_or_default().to_owned();
-    let folder = match service.drop_folder(head, shared, publisher).await {
+    let folder = match service.drop_folder(head, shared, publisher, meter).await {
         Ok(folder) => folder,
         Err(rejection) => return Ok((*rejection).map(Body::new)),
     };

@@ -2,6 +2,10 @@
 //!
 //! The link is stored in the server's catalog, but its counters are in the project's catalog, so that one
 //! commit can both add a file and count it.
+//!
+//! Uploads that are never published also take up space, on the disk until garbage collection and in the
+//! backup for its whole retention. A second counter therefore limits all bytes that a link receives. It is
+//! kept only in memory, because visitors cannot restart the server.
 
 use super::ShareLinks;
 use crate::records::{GuardRecord, RecordChanges, ShareLink, Stored};
@@ -13,8 +17,23 @@ use larder_store::Durability;
 pub(super) const DEFAULT_FILE_LIMIT: u64 = 10_000;
 /// The default limit on the total size of the files uploaded through a link, in bytes.
 const DEFAULT_BYTE_LIMIT: u64 = 10 << 30;
+/// How many times its byte limit a link may receive, including unfinished and aborted uploads. This leaves
+/// room to retry the largest possible file twice.
+const RECEIVE_LIMIT_FACTOR: u64 = 3;
 
 impl ShareLinks {
+    /// Counts `bytes` of file content that a link is about to store. Returns false, and counts nothing, if
+    /// the link has received too much.
+    pub fn count_received(&self, link: &ShareLink, bytes: u64) -> bool {
+        let mut received = self.received_bytes.lock();
+        let total = received.entry(link.id.clone()).or_default();
+        let fits = bytes <= receive_limit(link).saturating_sub(*total);
+        if fits {
+            *total += bytes;
+        }
+        fits
+    }
+
     /// Publishes a file uploaded through a link, as [`FinalizedUpload::publish_with_unique_name`] does, and
     /// counts it. Returns the file's name.
     ///
@@ -60,11 +79,14 @@ impl ShareLinks {
         if records.guard(&file_counter(link))?.record.count >= file_limit(link) {
             return Ok(0);
         }
-        Ok(byte_limit(link).saturating_sub(records.guard(&byte_counter(link))?.record.count))
+        let published = records.guard(&byte_counter(link))?.record.count;
+        let received = self.received_bytes.lock().get(&link.id).copied().unwrap_or(0);
+        Ok(byte_limit(link).saturating_sub(published).min(receive_limit(link).saturating_sub(received)))
     }
 
     /// Removes the counters of a link that was removed.
     pub(super) fn remove_counters(&self, link: &ShareLink) {
+        self.received_bytes.lock().remove(&link.id);
         if !link.kind.allows_upload() {
             return;
         }
@@ -90,6 +112,10 @@ fn file_limit(link: &ShareLink) -> u64 {
 /// Returns the limit on the total size of the files uploaded through a link.
 pub(super) fn byte_limit(link: &ShareLink) -> u64 {
     link.max_upload_bytes.unwrap_or(DEFAULT_BYTE_LIMIT)
+}
+
+fn receive_limit(link: &ShareLink) -> u64 {
+    byte_limit(link).saturating_mul(RECEIVE_LIMIT_FACTOR)
 }
 
 /// Returns the name of the guard record that counts the bytes uploaded through a link.

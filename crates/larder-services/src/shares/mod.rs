@@ -26,6 +26,8 @@ use larder_core::{DrivePath, Error, NodeKind, ProjectNumber, Result, Timestamp};
 use larder_drive::{Clock, Drive, KeyedLocks};
 use larder_rest_proto::{NewShare, time};
 use larder_store::catalog::RecordRange;
+use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 /// The maximum number of share links per project.
@@ -47,6 +49,8 @@ pub struct ShareLinks {
     recent_visits: TokenUses,
     /// Serializes the publishing of uploaded files for each link.
     upload_locks: KeyedLocks,
+    /// The bytes of file content that each link has received since the server started, by link ID.
+    received_bytes: Mutex<HashMap<String, u64>>,
 }
 
 impl ShareLinks {
@@ -63,6 +67,7 @@ impl ShareLinks {
             public_url: public_url.to_owned(),
             recent_visits: TokenUses::default(),
             upload_locks: KeyedLocks::default(),
+            received_bytes: Mutex::default(),
         })
     }
 

@@ -334,6 +334,23 @@ fn every_upload_link_has_a_byte_limit() {
 }
 
 #[test]
+fn unpublished_uploads_use_up_a_link_too() {
+    let (services, _) = services();
+    let [ann] = users(&services, ["ann"]);
+    let project = add_project(&services, &ann, "photos").id;
+    let limited = NewShare { kind: Some(ShareKind::Upload), upload_bytes: Some(10), ..new_share("") };
+    let (link, secret) = create_link(&services, &ann, &project, &limited).expect("the link is created");
+    let receive = |bytes| {
+        let fits = services.shares().count_received(&link, bytes);
+        (fits, open(&services, &secret).expect("it is there").upload_bytes_left)
+    };
+    assert_eq!([10, 10, 6, 5, 4].map(receive), [(true, 10), (true, 10), (true, 4), (false, 4), (true, 0)]);
+    let raised = ShareUpdate { upload_bytes: Some(20), ..ShareUpdate::default() };
+    services.shares().change(&ann, &project, &link.id, &raised).expect("it is changed");
+    assert_eq!(open(&services, &secret).expect("it is there").upload_bytes_left, 20);
+}
+
+#[test]
 fn update_cannot_make_a_parcel_work_twice() {
     let (services, _) = services();
     let [ann] = users(&services, ["ann"]);
