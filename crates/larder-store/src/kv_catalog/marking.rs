@@ -16,7 +16,7 @@ const CONTENT_PREFIXES: [&[u8]; 3] = [keys::NODES, keys::VERSIONS, keys::INTERIM
 impl KvCatalog {
     /// Calls `visit` with the project and value of every key of this kind, starting with `home`. A server's
     /// index holds the keys of all projects.
-    fn for_each_in_all_projects(
+    pub(super) fn for_each_in_all_projects(
         &self,
         kind: &[u8],
         mut visit: impl FnMut(ProjectNumber, &[u8]) -> Result<()>,

@@ -21,12 +21,14 @@ mod ops;
 mod pages;
 mod purge_list;
 mod quota;
+mod space;
 mod times;
 mod transact;
 mod txn;
 mod versioned_records;
 
 pub use keys::{OUTBOX_PREFIX, decode, encode};
+pub use space::{HistorySize, ReferencedSpace};
 pub use transact::{ApplyOps, Transactional};
 pub use txn::{Txn, TxnHooks};
 

@@ -28,6 +28,7 @@ mod feed;
 mod feed_index;
 mod format;
 mod index;
+mod inventory;
 mod io_trace;
 mod log_kv;
 mod maintenance;
@@ -44,6 +45,7 @@ mod verified_records;
 
 pub use appender::SyncStats;
 pub use disk::Disk;
+pub use inventory::Inventory;
 pub use io_trace::{IoEvent, IoOperation, IoTrace};
 pub use maintenance::access::Throttle;
 pub use maintenance::evict::{EvictionStats, EvictionTarget};
@@ -366,6 +368,12 @@ impl LogStore {
     /// Returns statistics of the store. Reads the whole index.
     pub fn stats(&self) -> Result<StoreStats> {
         stats::stats(&self.engine)
+    }
+
+    /// Returns the size of each chunk and of the data directory. Reads the whole index, and needs 16 bytes of
+    /// memory per chunk.
+    pub fn inventory(&self) -> Result<Inventory> {
+        Inventory::read(&self.engine, self.has_offloaded())
     }
 
     /// Returns a hash of the index content. Stores with equal content have equal hashes, regardless of the
