@@ -5,9 +5,10 @@
 //! lets other jobs run in the meantime.
 
 use crate::{Drive, Purged, Usage};
-use larder_core::{ChunkId, DrivePath, NodeId, ProjectNumber, Result, name, stop};
+use larder_core::{ChunkId, DrivePath, NodeId, ProjectNumber, Result, Timestamp, name, stop};
 use larder_policy::Rate;
 use larder_store::catalog::{Catalog, Counts};
+use larder_store::kv_catalog::ReferencedSpace;
 use larder_store::log::{self, LogStore};
 use larder_store::{ChunkStore, KvCatalog, ProjectStore, Projects};
 use serde::{Deserialize, Serialize};
@@ -83,6 +84,22 @@ pub struct RebuildReport {
     pub elapsed: Duration,
     /// Set if usage counters were wrong.
     pub recounted: Correction,
+}
+
+/// Where the space of a server went. The parts add up to the size of the data directory plus
+/// `offloaded_bytes`.
+#[derive(Clone, Debug, Default)]
+pub struct SpaceReport {
+    /// When the measurement began.
+    pub measured_at: Timestamp,
+    /// The bytes that files and uploads need.
+    pub referenced: ReferencedSpace,
+    /// The bytes of the log that nothing needs.
+    pub garbage_bytes: u64,
+    /// The bytes of metadata, and of everything in the data directory besides the log.
+    pub overhead_bytes: u64,
+    /// The bytes of the log that are only in the backup.
+    pub offloaded_bytes: u64,
 }
 
 /// Runs maintenance jobs. Clones share the same state.
@@ -304,6 +321,24 @@ impl Maintenance {
         let counts_by_project = corrected.into_iter().map(|(_, counts)| counts);
         let (before, after): (Vec<Counts>, Vec<Counts>) = counts_by_project.unzip();
         Ok((!before.is_empty()).then(|| (before.into_iter().sum(), after.into_iter().sum())))
+    }
+
+    /// Measures where the space of a server went. This reads about as much as a garbage collection, but writes
+    /// nothing and does not wait for other jobs.
+    ///
+    /// # Errors
+    /// `Unavailable` if the work of this thread is canceled; errors of the store.
+    pub fn measure_space(&self, deleted_projects: &HashSet<ProjectNumber>) -> Result<SpaceReport> {
+        let measured_at = self.drive.now();
+        let mut inventory = self.store.inventory()?;
+        let referenced =
+            self.catalog.referenced_space(&*self.store, deleted_projects, &mut |id| inventory.claim(id))?;
+        let ReferencedSpace { current_bytes, version_bytes, deleted_bytes, upload_bytes, .. } = referenced;
+        let referenced_bytes = current_bytes + version_bytes + deleted_bytes + upload_bytes;
+        let log::Inventory { log_bytes, metadata_bytes, offloaded_bytes, disk_bytes, .. } = inventory;
+        let garbage_bytes = log_bytes.saturating_sub(referenced_bytes + metadata_bytes);
+        let overhead_bytes = (disk_bytes + offloaded_bytes).saturating_sub(referenced_bytes + garbage_bytes);
+        Ok(SpaceReport { measured_at, referenced, garbage_bytes, overhead_bytes, offloaded_bytes })
     }
 
     /// Returns the usage of all projects together, and of the log.

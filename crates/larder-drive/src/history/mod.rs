@@ -40,11 +40,12 @@ pub use states::RestorePoint;
 pub use undo::{UndoAction, UndoReport, UndoneChange};
 pub(crate) use view::PastViews;
 
-use crate::{Actor, Commits, Drive, Retention, Tree};
-use larder_core::{DrivePath, Error, Name, Node, NodeId, Result, Timestamp, stop};
-use larder_store::catalog::{OldVersion, versions};
+use crate::{Actor, Commits, Drive, Retention, Tree, retry_on_conflict};
+use larder_core::{DrivePath, Error, ErrorKind, Name, Node, NodeId, Result, Timestamp, stop};
+use larder_store::catalog::{OldVersion, PAGE_SIZE, versions};
 use larder_store::{Catalog, Durability, Op};
 use path_nodes::NodeAtPath;
+use problems::purged_version_error;
 use states::{StateWindow, is_same_version};
 use std::collections::HashSet;
 
@@ -62,6 +63,13 @@ pub struct VersionEntry {
     pub until: Option<Timestamp>,
     /// True if the state ended with a deletion.
     pub deleted: bool,
+}
+
+impl VersionEntry {
+    /// Returns true if the content of this state was permanently deleted. See [`OldVersion::is_expired`].
+    fn is_tombstone(&self) -> bool {
+        self.node.draft
+    }
 }
 
 /// The earlier versions and the deleted nodes of a drive.
@@ -166,6 +174,43 @@ impl<'a> History<'a> {
         self.commits.commit(actor, Vec::new(), ops, Durability::Power).map(drop)
     }
 
+    /// Permanently deletes all earlier versions of a file, including those from before it got its current
+    /// path, and returns their number. Takes one commit per 1,000 versions.
+    ///
+    /// # Errors
+    /// `Invalid` if `file` is not a file; `Unavailable` if the work of this thread is canceled; catalog errors.
+    pub fn purge_versions(&self, actor: &Actor, file: &Node) -> Result<u64> {
+        if !file.is_file() {
+            return Err(Error::invalid("only the versions of a file can be purged"));
+        }
+        let mut count = 0;
+        let mut after = None;
+        loop {
+            stop::check()?;
+            // A version is not found if another purge has deleted it since the page was read.
+            let was_purged = |error: &Error| error.kind() == ErrorKind::NotFound;
+            after = retry_on_conflict(was_purged, || {
+                let mut page = self.catalog().versions_page(file.id, after.as_ref(), PAGE_SIZE)?;
+                // Ignore newer versions, so that an application that keeps saving cannot prolong the loop.
+                page.retain(|old| old.node.version < file.version);
+                // Tombstones are empty, and so are the placeholders that many clients create.
+                let with_content = page.iter().filter(|old| old.node.size_bytes() > 0);
+                let ops: Vec<Op> = with_content
+                    .map(|old| Op::ExpireVersion { node: file.id, version: old.node.version })
+                    .collect();
+                let purged = ops.len() as u64;
+                if purged > 0 {
+                    self.commits.commit(actor, Vec::new(), ops, Durability::Power)?;
+                }
+                count += purged;
+                Ok(page.pop())
+            })?;
+            if after.is_none() {
+                return Ok(count);
+            }
+        }
+    }
+
     /// Returns the `wanted` versions of a file plus adjacent versions with the same content, which the file's
     /// former paths may show as part of the same entry.
     fn with_identical_neighbors(&self, file: NodeId, wanted: &HashSet<u64>) -> Result<Vec<u64>> {
@@ -196,7 +241,7 @@ impl<'a> History<'a> {
                 stop::check()?;
                 // Many clients create a file before they write to it, which is not worth a version.
                 let is_placeholder = state.node.size_bytes() == 0 && state.until != at_path.until;
-                if !is_placeholder {
+                if !is_placeholder && !state.is_tombstone() {
                     states.push(state);
                 }
                 Ok(())
@@ -208,9 +253,19 @@ impl<'a> History<'a> {
         Ok(states)
     }
 
+    /// Returns the state of `name` in `folder` at `time`, unless its content was permanently deleted.
+    fn state_at(&self, folder: NodeId, name: &Name, time: Timestamp) -> Result<Option<VersionEntry>> {
+        Ok(self.state_or_tombstone_at(folder, name, time)?.filter(|state| !state.is_tombstone()))
+    }
+
     /// Returns the state of `name` in `folder` at `time`. Every view of the past uses this lookup, so that
     /// listing, opening and restoring cannot disagree.
-    fn state_at(&self, folder: NodeId, name: &Name, time: Timestamp) -> Result<Option<VersionEntry>> {
+    fn state_or_tombstone_at(
+        &self,
+        folder: NodeId,
+        name: &Name,
+        time: Timestamp,
+    ) -> Result<Option<VersionEntry>> {
         let mut periods = self.nodes_named(folder, name, time)?;
         periods.retain(|period| period.end() > time);
         // If two periods seem to overlap, the one that ended first is right, because the other replaced it.
@@ -231,6 +286,9 @@ impl<'a> History<'a> {
     }
 
     /// Resolves `path` name by name as of `time`. Returns `None` for the root.
+    ///
+    /// # Errors
+    /// `NotFound` if the content of that time was permanently deleted.
     fn resolve_at(&self, path: &DrivePath, time: Timestamp) -> Result<Option<VersionEntry>> {
         let mut found: Option<VersionEntry> = None;
         for name in path.names() {
@@ -239,15 +297,19 @@ impl<'a> History<'a> {
                 Some(state) if state.node.is_folder() => state.node.id,
                 Some(_) => return Ok(None),
             };
-            found = self.state_at(folder, name, time)?;
+            found = self.state_or_tombstone_at(folder, name, time)?;
             if found.is_none() {
                 break;
             }
         }
+        if found.as_ref().is_some_and(VersionEntry::is_tombstone) {
+            return Err(purged_version_error().context(path));
+        }
         Ok(found)
     }
 
-    /// Passes the states that a node had while it had the path to `visit`, the oldest first.
+    /// Passes the states that a node had while it had the path to `visit`, the oldest first, including
+    /// tombstones.
     fn for_each_state(
         &self,
         at_path: NodeAtPath,
@@ -259,7 +321,7 @@ impl<'a> History<'a> {
         let mut contents = contents.filter(|old| !old.as_ref().is_ok_and(predates)).peekable();
         let first = if let Some(Ok(old)) = contents.peek() { &old.node } else { &node };
         let mut since = at_path.since.map_or_else(|| self.earliest_known_time(first), |since| since.at);
-        let mut last = Some(node);
+        let mut last = node;
         let entry = |node, since, until, deleted| VersionEntry { number: 0, node, since, until, deleted };
         for old in contents {
             let old = old?;
@@ -267,16 +329,14 @@ impl<'a> History<'a> {
             if at_path.until.is_some_and(|until| old.ended_at > until || (is_empty && old.ended_at == until))
             {
                 // This is the state that the node had when it lost the path.
-                last = (!old.is_expired()).then_some(old.node);
+                last = old.node;
                 break;
             }
             let until = old.ended_at;
-            if !old.is_expired() {
-                visit(entry(old.node, since, Some(until), false))?;
-            }
+            visit(entry(old.node, since, Some(until), false))?;
             since = since.max(until);
         }
-        last.map_or(Ok(()), |last| visit(entry(last, since, at_path.until, at_path.deleted)))
+        visit(entry(last, since, at_path.until, at_path.deleted))
     }
 
     /// Returns the earliest time at which the node is known to have had its oldest recorded state. A file may

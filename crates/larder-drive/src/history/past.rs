@@ -61,11 +61,23 @@ impl History<'_> {
 
     /// Returns a page of a folder's entries as of `time`, with their content at that time. The page covers
     /// the next `limit` current or former names after `after`, but at most 1,024, so it may contain fewer
-    /// entries.
+    /// entries. A file whose content of that time was permanently deleted is left out.
     ///
     /// # Errors
     /// Catalog errors.
     pub fn list_at(
+        &self,
+        folder: NodeId,
+        time: Timestamp,
+        after: Option<&Name>,
+        limit: usize,
+    ) -> Result<PastPage> {
+        let mut page = self.list_with_tombstones_at(folder, time, after, limit)?;
+        page.entries.retain(|entry| !entry.node.draft);
+        Ok(page)
+    }
+
+    fn list_with_tombstones_at(
         &self,
         folder: NodeId,
         time: Timestamp,
@@ -94,7 +106,7 @@ impl History<'_> {
             if former.as_ref() == Some(&name) {
                 former = self.catalog().next_removed_name(folder, Some(&name))?;
             }
-            if let Some(state) = self.state_at(folder, &name, time)? {
+            if let Some(state) = self.state_or_tombstone_at(folder, &name, time)? {
                 entries.push(DirEntry { name: name.clone(), node: state.node });
             }
             last = Some(name);
@@ -103,12 +115,23 @@ impl History<'_> {
         Ok(PastPage { entries, next: last.filter(|_| !is_last_page) })
     }
 
-    /// Returns all entries that a folder had at `time`, sorted by name.
+    /// Returns all entries that a folder had at `time`, sorted by name, as [`History::list_at`] does.
     pub fn entries_at(self, folder: NodeId, time: Timestamp) -> impl Iterator<Item = Result<DirEntry>> {
+        let entries = self.entries_with_tombstones_at(folder, time);
+        entries.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.node.draft))
+    }
+
+    /// Like [`History::entries_at`], but includes the files whose content of that time was permanently deleted.
+    /// Their nodes have the draft flag.
+    pub(super) fn entries_with_tombstones_at(
+        self,
+        folder: NodeId,
+        time: Timestamp,
+    ) -> impl Iterator<Item = Result<DirEntry>> {
         let mut next = Some(None);
         let pages = std::iter::from_fn(move || {
             let after: Option<Name> = next.take()?;
-            let page = self.list_at(folder, time, after.as_ref(), PAGE_SIZE);
+            let page = self.list_with_tombstones_at(folder, time, after.as_ref(), PAGE_SIZE);
             next = page.as_ref().ok().and_then(|page| page.next.clone()).map(Some);
             Some(page)
         });

@@ -67,3 +67,8 @@ pub(super) fn affects_one_path(error: &Error) -> bool {
             | ErrorKind::NameTooLong
     )
 }
+
+/// Returns the error for a version that cannot be restored because it was permanently deleted.
+pub(super) fn purged_version_error() -> Error {
+    Error::not_found("the earlier version was deleted permanently")
+}

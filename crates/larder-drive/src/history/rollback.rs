@@ -2,6 +2,7 @@
 //! by path. Afterwards, every path of that time has its content or is reported as a problem. Newer paths stay.
 
 use super::batches::set_content_op;
+use super::problems::purged_version_error;
 use super::tree::TreeRestore;
 use larder_core::{DrivePath, Error, ErrorKind, Location, Node, NodeId, Result, Timestamp, existing};
 use larder_store::Op;
@@ -86,8 +87,12 @@ impl Rollback<'_, '_> {
                 }
             }
         }
-        for entry in history.entries_at(folder.past, self.time) {
+        for entry in history.entries_with_tombstones_at(folder.past, self.time) {
             let entry = entry?;
+            if entry.node.draft {
+                self.restore.outcome.problems.add(folder.path.join(entry.name), purged_version_error())?;
+                continue;
+            }
             let at = (folder.target, entry.name);
             let present = match folder.origin {
                 Origin::Existing | Origin::Undeleted => existing(history.catalog().lookup(at.0, &at.1))?,

@@ -11,3 +11,4 @@ mod projects;
 mod search;
 mod selective_sync;
 mod sorted;
+mod space;

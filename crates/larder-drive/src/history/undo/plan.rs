@@ -8,7 +8,7 @@ use super::reversals::{Changes, Reversal};
 use super::{UndoAction, UndoReport, UndoneChange};
 use crate::history::batches::set_content_op;
 use crate::history::filter::ChangeFilter;
-use crate::history::problems::{MAX_LISTED, Problems};
+use crate::history::problems::{MAX_LISTED, Problems, purged_version_error};
 use crate::{Actor, History, is_in_tree};
 use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{DrivePath, Error, Location, Node, NodeId, Result, Timestamp, existing, stop};
@@ -531,7 +531,7 @@ fn check_operations(history: History<'_>, actor: &Actor, reversal: &Reversal) ->
     }
     if let Some(old) = &reversal.content {
         if old.is_expired() {
-            return Err(Error::not_found("the earlier version was deleted permanently"));
+            return Err(purged_version_error());
         }
         history.check_content_is_available(&old.node)?;
         ops.extend(set_content_op(&reversal.node, &old.node));

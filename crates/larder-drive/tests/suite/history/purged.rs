@@ -24,6 +24,12 @@ impl Fixture {
             .expect("it is permanently deleted");
     }
 
+    /// Permanently deletes all earlier versions of a file, and returns their number.
+    pub(super) fn purge_versions(&self, text: &str) -> u64 {
+        let file = self.drive.resolve(&path(text)).expect("path exists");
+        self.drive.history().purge_versions(&self.actor, &file).expect("they are permanently deleted")
+    }
+
     /// Returns the past and current contents of a path, oldest first.
     fn contents(&self, text: &str) -> Vec<String> {
         let versions = match self.drive.history().versions(&path(text)) {
@@ -152,4 +158,50 @@ fn purge_affects_only_deletions_below_the_path() {
     assert_eq!(remaining.iter().map(|entry| entry.deletion.name.to_string()).collect::<Vec<_>>(), ["other"]);
     assert_eq!(purge("/ab/other"), 1);
     f.drive.resolve(&path("/a/stays")).expect("live files are kept");
+}
+
+#[test]
+fn purging_all_versions_keeps_the_current_content_and_other_files() {
+    let f = Fixture::new();
+    f.put("/old", "before the move");
+    f.put("/a", "another file");
+    f.rm("/a");
+    f.put("/old", "moved");
+    f.mv("/old", "/a");
+    // More versions than one commit takes.
+    for number in 0..1100 {
+        f.put("/a", &number.to_string());
+    }
+    assert_eq!((f.purge_versions("/a"), f.purge_versions("/a")), (1101, 0));
+    assert_eq!(f.contents("/a"), ["another file", "1099"]);
+    assert_eq!(f.contents("/old"), Vec::<String>::new());
+}
+
+#[test]
+fn the_past_reports_purged_versions_as_gone() {
+    let f = Fixture::new();
+    let folder = f.mkdir("/d");
+    f.put("/d/a", "one");
+    f.put("/d/b", "one");
+    let then = f.drive.now();
+    f.put("/d/a", "two");
+    f.put("/d/b", "two");
+    f.purge_versions("/d/a");
+
+    let entries = f.drive.history().entries_at(folder, then);
+    let names: Vec<_> = entries.map(|entry| entry.expect("the past is readable").name.to_string()).collect();
+    assert_eq!(names, ["b"]);
+    let error = f.restore("/d/a", RestorePoint::At(then), None).expect_err("the content is gone");
+    assert!(error.kind() == ErrorKind::NotFound && error.to_string().contains("permanently"), "{error}");
+
+    let problems = |to| {
+        let restored = f.restore("/d", RestorePoint::At(then), to).expect("the rest is restored");
+        restored.problems.listed.iter().map(|problem| problem.path.to_string()).collect::<Vec<_>>()
+    };
+    assert_eq!(problems(None), ["/d/a"]);
+    assert_eq!((f.tree()["/d/a"].as_deref(), f.tree()["/d/b"].as_deref()), (Some("two"), Some("one")));
+    assert_eq!(problems(Some("/copy")), ["/copy/a"]);
+    f.unlink("/d", Unlink::Tree);
+    assert_eq!(problems(None), ["/d/a"]);
+    assert_eq!(f.tree().into_keys().collect::<Vec<_>>(), ["/copy", "/copy/b", "/d", "/d/b"]);
 }

@@ -173,6 +173,19 @@ fn a_creation_time_that_a_client_sets_does_not_decide_who_created_a_file() {
 }
 
 #[test]
+fn a_file_whose_versions_were_purged_is_reported_and_left_alone() {
+    let mut f = Fixture::new();
+    f.put("/a", "good");
+    f.put("/b", "good");
+    f.as_user("ben", "laptop");
+    f.put("/a", "bad");
+    f.put("/b", "bad");
+    f.purge_versions("/a");
+    let report = f.undo(&by_ben());
+    assert_eq!((f.listing().as_str(), problem_paths(&report)), ("/a=bad /b=good", vec!["/a".to_owned()]));
+}
+
+#[test]
 fn changes_before_the_history_begins_are_not_undone() {
     let mut f = Fixture::new();
     f.as_user("ben", "laptop");
