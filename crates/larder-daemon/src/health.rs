@@ -86,6 +86,7 @@ impl Health {
             started_at: self.started_at,
             used_bytes: totals.used_bytes,
             available_bytes: self.opened.drive.quota().free_bytes()?,
+            space: None,
             has_backup: self.opened.backup().is_some(),
             scrub: self.last_scrub()?,
             warnings: self.warnings()?,
@@ -138,6 +139,12 @@ impl Health {
             (HealthWarning::NotifyFailing, notify_error.is_some()),
         ];
         Ok(checks.into_iter().filter_map(|(warning, applies)| applies.then_some(warning)).collect())
+    }
+
+    /// Like [`Health::report`], and adds where the space went. This may start a measurement, so call it only on
+    /// behalf of a user.
+    pub fn report_with_space(&self) -> Result<HealthReport> {
+        Ok(HealthReport { space: self.opened.space(), ..self.report()? })
     }
 
     /// Returns the totals since startup as a single sample.

@@ -207,7 +207,7 @@ fn thumbnails(services: &Arc<Services>, folder: PathBuf) -> Arc<Thumbnails> {
 /// Wraps the health monitor for use by the REST API.
 fn health_source(health: &Arc<Health>) -> HealthSource {
     let health = health.clone();
-    HealthSource::new(move || health.report())
+    HealthSource::new(move || health.report_with_space())
 }
 
 /// Returns the routes for OpenID login. The router is empty if no provider is configured.

@@ -73,6 +73,7 @@ pub mod run;
 mod scheduler;
 pub mod sd_notify;
 pub mod signals;
+mod space;
 mod standby;
 pub mod time;
 

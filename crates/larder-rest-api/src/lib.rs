@@ -78,7 +78,9 @@ pub use lookup::{carries_files, is_rest_path, takes_password};
 pub use people::identities::PROVIDER_LOGIN_PATH;
 pub use people::sessions::Login;
 pub use uploads::{FormEvent, IncomingPart, Multipart, receive_part};
-pub use values::health::{ActivitySample, HealthReport, HealthSource, HealthWarning, ScrubSummary};
+pub use values::health::{
+    ActivitySample, HealthReport, HealthSource, HealthWarning, ScrubSummary, describe_space,
+};
 pub use values::user_limits::{UserLimits, UserLimitsHandle};
 
 use access::AccessRule;

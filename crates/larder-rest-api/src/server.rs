@@ -4,9 +4,9 @@
 use crate::call::ApiCall;
 use crate::people::identities::PROVIDER_LOGIN_PATH;
 use crate::reply::{HandlerResult, Reply};
-use crate::values::health::{ActivitySample, HealthWarning, ScrubSummary};
+use crate::values::health::{ActivitySample, HealthWarning, ScrubSummary, describe_space};
 use larder_core::Error;
-use larder_rest_proto::{time, words};
+use larder_rest_proto::{SpaceUsage, time, words};
 use larder_services::{Services, VisibleProject};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -48,6 +48,8 @@ pub(crate) struct ServerStatus {
     used: u64,
     /// The approximate free space on the disk, in bytes.
     available: u64,
+    /// Where the disk space went. Null until it has been measured.
+    space: Option<SpaceUsage>,
     /// False if the drive has no backup.
     has_backup: bool,
     #[schema(schema_with = warnings)]
@@ -111,11 +113,16 @@ pub(crate) fn status(call: &ApiCall) -> HandlerResult {
     let source = source.ok_or_else(|| Error::unsupported("only a running server has a status"))?;
     let report = source.0()?;
     let visible_projects = call.services.access().visible_projects(call.require_caller()?)?;
+    let project_name = |number| {
+        let project = visible_projects.iter().find(|project| project.number == number)?;
+        Some(project.name.to_string())
+    };
     Ok(Reply::ok(&ServerStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         started_at: time::rfc3339(report.started_at),
         used: report.used_bytes,
         available: report.available_bytes,
+        space: report.space.map(|space| describe_space(space, project_name)),
         has_backup: report.has_backup,
         warnings: report.warnings,
         last_scrub: report.scrub.map(|scrub| describe_scrub(&scrub, &visible_projects)),

@@ -218,3 +218,13 @@ pub enum UndoAction {
     /// A new file or folder is deleted.
     Remove,
 }
+
+/// The result of permanently deleting the earlier versions of a file.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct PurgedVersions {
+    /// The number of versions that were deleted.
+    pub purged: u64,
+    /// The number of listed versions that remain, because they belong to other files that had this path and
+    /// were deleted or moved.
+    pub kept: u64,
+}

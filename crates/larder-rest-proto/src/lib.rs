@@ -35,6 +35,7 @@ mod report;
 mod rooms;
 mod schedules;
 mod shares;
+mod space;
 pub mod time;
 mod tokens;
 mod transfers;
@@ -43,8 +44,8 @@ mod users;
 pub mod words;
 
 pub use {
-    files::*, history::*, progress::*, projects::*, report::*, rooms::*, schedules::*, shares::*, tokens::*,
-    transfers::*, uploads::*, users::*,
+    files::*, history::*, progress::*, projects::*, report::*, rooms::*, schedules::*, shares::*, space::*,
+    tokens::*, transfers::*, uploads::*, users::*,
 };
 
 use serde::{Deserialize, Serialize};

@@ -23,7 +23,7 @@ pub struct Project {
     pub quota: Option<u64>,
     /// The total size of the project's files in bytes.
     pub used: u64,
-    /// How many days of history are kept. Null means the same as for `home`.
+    /// How many days of history are kept. Null means the server's default.
     pub history_days: Option<u32>,
     /// When older history will be purged because `history_days` was lowered. Raising the value before then
     /// keeps that history. Null if no purge is pending.
@@ -65,7 +65,7 @@ pub struct ProjectChange {
     #[serde(default, deserialize_with = "words::given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u64>)]
     pub quota: Option<Option<u64>>,
-    /// How many days of history to keep. Null means the same as for `home`. A lower value takes effect after
+    /// How many days of history to keep. Null means the server's default. A lower value takes effect after
     /// 7 days.
     #[serde(default, deserialize_with = "words::given", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u32>)]

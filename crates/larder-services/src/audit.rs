@@ -1,8 +1,8 @@
-//! Queries the audit log, and records changes to server settings. All other events are written by the commit
-//! that makes the change; see [`RecordChanges::audit`](crate::RecordChanges::audit).
+//! Queries the audit log, and records purges and changes to server settings. All other events are written by
+//! the commit that makes the change; see [`RecordChanges::audit`](crate::RecordChanges::audit).
 
 use crate::SharedDeps;
-use crate::access::{Access, ProjectAction, authorize};
+use crate::access::{Access, ProjectAction, ProjectHandle, authorize};
 use crate::callers::{Caller, SERVER};
 use crate::records::{AuditEntry, AuditEvent, RecordChanges, RecordPage, Records};
 use larder_core::{ProjectNumber, Result, Timestamp, hex, stop};
@@ -44,6 +44,18 @@ impl AuditLog {
         let mut changes = RecordChanges::default();
         changes.audit(caller.audit_event(event, object));
         self.records.commit_parts(changes).1
+    }
+
+    /// Records that the caller has permanently deleted versions or deleted files of a project. The event has no
+    /// path, because admins read the log without being members. Errors are only logged, because the deletion
+    /// is already committed, and may have been the way out of a full disk.
+    pub fn record_purge(&self, caller: &Caller, project: &ProjectHandle) {
+        let mut changes = RecordChanges::default();
+        let event = caller.audit_event("history-purged", &project.id);
+        changes.audit(AuditEvent { project: Some(project.number), ..event });
+        if let Err(error) = self.records.commit(changes) {
+            tracing::warn!(%error, "cannot record a purge in the audit log");
+        }
     }
 
     /// Records in the audit log which server settings have changed since the last start. Only digests of the

@@ -124,9 +124,9 @@ impl Projects {
     /// Returns the new version.
     ///
     /// # Errors
-    /// Errors from [`authorize`]; `Denied` for changing the name or history retention of `home`; `Conflict`
-    /// if the project has changed since it was read; `Exists` if the caller sees another project under the
-    /// new name; `Invalid` for a bad name; catalog errors.
+    /// Errors from [`authorize`]; `Denied` for renaming `home`; `Conflict` if the project has changed since it
+    /// was read; `Exists` if the caller sees another project under the new name; `Invalid` for a bad name;
+    /// catalog errors.
     pub fn change(
         &self,
         caller: &Caller,
@@ -140,9 +140,8 @@ impl Projects {
         if current.record.purge_at.is_some() {
             return Err(unknown_project());
         }
-        if number == ProjectNumber::HOME && (name.is_some() || history_days.is_some()) {
-            let error = Error::denied("`home` cannot be renamed, and uses the server's history retention");
-            return Err(error.with_hint("set `history-days` in the configuration file"));
+        if number == ProjectNumber::HOME && name.is_some() {
+            return Err(Error::denied("`home` cannot be renamed"));
         }
         let settings = changed_names(&[
             (name.is_some(), "name"),

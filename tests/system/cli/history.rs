@@ -1,6 +1,8 @@
 //! Tests `versions` and `restore`.
 
 use crate::support::server::TestEnv;
+use crate::support::{eventually, process};
+use larder_testkit::Random;
 
 #[test]
 fn restores_versions_and_deleted_files() {
@@ -151,6 +153,50 @@ fn purge_frees_space_immediately() {
     assert_eq!(env.json(&["deleted", "--purge"], 60)["purged"], 1);
     assert!(deleted_names(&env.json(&["deleted", "/"], 60)).is_empty());
     assert!(server.stop().success());
+}
+
+#[test]
+fn status_shows_where_the_space_went_and_versions_can_be_purged() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let mut client = server.client();
+    let mut random = Random::new(1);
+    for name in ["vm.img", "vm.img", "vm.img", "old"] {
+        client.ok("PUT", &format!("/dav/home/{name}"), &[], &random.bytes(1 << 20));
+    }
+    client.ok("DELETE", "/dav/home/old", &[], b"");
+    let space = || env.json(&["status"], 60)["space"].take();
+    let parts = |space: &serde_json::Value| {
+        ["current", "version", "deleted", "garbage", "other"]
+            .map(|part| space[format!("{part}_bytes")].as_u64().unwrap_or_default())
+    };
+    let has_mib = |expected: [u64; 4]| parts(&space()).map(|bytes| bytes >> 20)[..4] == expected;
+    assert!(eventually(|| has_mib([1, 2, 1, 0])), "{}", space());
+    let du = process::ok("du", &["-sk", &env.data_dir().display().to_string()], 60).stdout;
+    let du_kib: u64 = du.split('\t').next().and_then(|kib| kib.parse().ok()).expect("du prints a size");
+    let total_bytes: u64 = parts(&space()).iter().sum();
+    assert!(total_bytes.abs_diff(du_kib << 10) < 2 << 20, "{du}: {}", space());
+    assert!(env.run(&["status"], 60).ok().stdout.contains("2.0 MiB  home/vm.img, 2 old versions\n"));
+
+    assert_eq!(env.json(&["versions", "--purge", "/vm.img"], 60)["purged"], 2);
+    assert!(eventually(|| has_mib([1, 0, 1, 2])), "{}", space());
+    client.ok("PUT", "/dav/home/old", &[], b"another file");
+    let partly = env.run(&["versions", "--purge", "home/old"], 60);
+    assert!(partly.code() == 1 && partly.stdout.contains("Kept 1 version of other files"), "{partly}");
+    assert!(server.stop().success());
+}
+
+#[test]
+fn gc_without_a_server_honors_the_retention_of_home() {
+    let env = TestEnv::new().with_config("history-days = 0\n");
+    let server = env.start();
+    env.run(&["project", "change", "home", "--keep-days", "90"], 60).ok();
+    for text in ["one", "two"] {
+        server.client().ok("PUT", "/dav/home/note.txt", &[], text.as_bytes());
+    }
+    assert!(server.stop().success());
+    env.run(&["admin", "gc"], 60).ok();
+    assert_eq!(env.json(&["versions", "/note.txt"], 60).as_array().map(Vec::len), Some(2));
 }
 
 #[test]

@@ -4,11 +4,10 @@
 #![cfg(target_os = "linux")]
 
 use crate::support::http::{Client, JSON};
-use crate::support::process;
 use crate::support::remote::{MIB, RemoteWorld, errno};
-use crate::support::server::TestEnv;
+use crate::support::server::{PASSWORD, TestEnv};
 use crate::support::world::{Device, World, snapshot_tree};
-use crate::support::{eventually, missing_requirement, scaled, skip};
+use crate::support::{eventually, missing_requirement, process, scaled, skip};
 use larder_testkit::Random;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -164,8 +163,15 @@ fn a_device_uses_the_servers_history_unless_it_is_offline() {
     assert_eq!(device.env.run(&["restore", &doc, "--at", &time], 60).ok().stdout, "Restored /doc\n");
     device.env.run(&["restore", &gone], 60).ok();
     assert!(eventually(|| device.names() == ["doc", "gone"] && device.read("doc") == b"first"));
+    let purge = || {
+        let mut command = device.env.command(&["versions", "--purge", &doc]);
+        process::start(&mut command).feed(PASSWORD.as_bytes()).finish(60)
+    };
+    assert_eq!(purge().ok().stdout, "Permanently removed 3 earlier versions\n");
+    assert_eq!(count(&["versions", &doc]), Some(1));
 
     world.disconnect();
+    assert_ne!(purge().code(), 0, "only the server can purge");
     device.write("doc", b"offline");
     let offline = device.env.run(&["restore", &doc], 60).ok();
     assert!(offline.stderr.contains("using this device's own history"), "{offline}");

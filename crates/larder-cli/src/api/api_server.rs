@@ -216,6 +216,22 @@ impl ApiServer {
         ServerOption::default().api_server(ServerLocation::History(Box::new(store), path))
     }
 
+    /// Returns a server for the same local drive that also handles the requests that need user accounts.
+    pub fn with_accounts(self) -> Self {
+        match self.location {
+            ServerLocation::History(store, _) => Self { location: ServerLocation::Local(store), ..self },
+            _ => self,
+        }
+    }
+
+    /// Returns the local drive, or `None` for a remote server.
+    pub fn store(&self) -> Option<&StoreSettings> {
+        match &self.location {
+            ServerLocation::Local(store) | ServerLocation::History(store, _) => Some(store),
+            ServerLocation::Remote(_) => None,
+        }
+    }
+
     /// Makes requests on behalf of `user`. Over HTTP, this must be the logged-in user.
     ///
     /// # Errors

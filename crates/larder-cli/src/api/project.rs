@@ -40,7 +40,7 @@ enum ProjectCommand {
         /// Storage quota, such as 50GiB
         #[arg(long, value_name = "SIZE")]
         quota: Option<String>,
-        /// Number of days to keep old versions and deleted files [default: same as the home project]
+        /// Number of days to keep old versions and deleted files [default: the server's history-days]
         #[arg(long, value_name = "DAYS")]
         keep_days: Option<u32>,
     },
@@ -60,7 +60,7 @@ enum ProjectCommand {
         /// Storage quota, such as 50GiB, or off
         #[arg(long, value_name = "SIZE")]
         quota: Option<String>,
-        /// Number of days to keep old versions and deleted files, or "home" to follow the home project. A
+        /// Number of days to keep old versions and deleted files, or "default" for the server's history-days. A
         /// reduction takes effect after 7 days
         #[arg(long, value_name = "DAYS")]
         keep_days: Option<String>,
@@ -150,17 +150,18 @@ impl ProjectArgs {
     }
 }
 
-/// Parses a project's history retention: a number of days, or `home` to follow the home project.
+/// Parses a project's history retention: a number of days, or `default` for the server's setting.
 ///
 /// # Errors
 /// `Invalid` for anything else.
 fn parse_retention(text: &str) -> Result<Option<u32>> {
-    if text == HOME {
+    // `home` is the former spelling.
+    if text == "default" || text == HOME {
         return Ok(None);
     }
     text.parse()
         .map(Some)
-        .map_err(|_| Error::invalid(format!("invalid number of days {text:?}: expected 90, or {HOME}")))
+        .map_err(|_| Error::invalid(format!("invalid number of days {text:?}: expected 90, or default")))
 }
 
 fn format_changed(project: Project) -> String {
@@ -225,9 +226,9 @@ mod tests {
     }
 
     #[test]
-    fn retention_is_a_number_of_days_or_home() {
+    fn retention_is_a_number_of_days_or_the_default() {
         let parsed = |text: &str| parse_retention(text).ok();
-        assert_eq!(["90", "0", "home"].map(parsed), [Some(Some(90)), Some(Some(0)), Some(None)]);
+        assert_eq!(["90", "0", "default"].map(parsed), [Some(Some(90)), Some(Some(0)), Some(None)]);
         assert_eq!(["", "-1", "off", "90d"].map(parsed), [None; 4]);
     }
 

@@ -20,7 +20,7 @@ use larder_daemon::control::store::GcResponse;
 use larder_daemon::remote::project_url::ProjectUrl;
 use larder_daemon::time::{self, to_local};
 use larder_drive::Clock;
-use larder_rest_proto::{DeletedFile, FileType, FileVersion, RestoredFile, VersionToRestore};
+use larder_rest_proto::{DeletedFile, FileType, FileVersion, PurgedVersions, RestoredFile, VersionToRestore};
 use larder_services::HOME;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -54,6 +54,8 @@ enum Source {
     Device,
     /// The server's history, because version numbers and cursors differ between the two.
     Server,
+    /// Like `Server`, for a request that `--local` cannot replace.
+    ServerOnly,
     /// The server's history if possible, and otherwise the device's.
     Any,
     /// Like `Any`, but a reachable server must have all changes, so that both agree on the previous version.
@@ -65,6 +67,9 @@ enum Source {
 pub struct VersionsArgs {
     /// A path in a mount, or a project path such as photos/2026
     path: PathBuf,
+    /// Permanently remove all earlier versions of this file to free their space. The current version stays
+    #[arg(long, conflicts_with = "local")]
+    purge: bool,
     #[command(flatten)]
     local: LocalOption,
 }
@@ -134,9 +139,12 @@ struct PathHistory {
 }
 
 impl VersionsArgs {
-    /// Lists the versions, oldest first.
+    /// Lists the versions, oldest first, or purges them with `--purge`.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let history = PathHistory::find(context, &self.path)?;
+        if self.purge {
+            return purge_versions(context, history);
+        }
         let versions: Vec<Value> =
             history.request(context, self.local.or(Source::Any), |server, api_path| {
                 server
@@ -277,6 +285,7 @@ impl PathHistory {
             .and_then(|server| Ok((server.project_api_path(url.stable_id())?, server)));
         let (api_path, server) = match connected {
             Ok(connected) => connected,
+            Err(error) if source == Source::ServerOnly => return Err(error),
             Err(error) if source == Source::Server => return Err(error.with_hint(LOCAL_HINT)),
             Err(error) => {
                 let reason = escape::line(error.message());
@@ -292,7 +301,9 @@ impl PathHistory {
             eprintln!("larder: the server's history may be incomplete: {}", escape::line(error.message()));
         }
         match send(&server, &api_path) {
-            Err(error) if error.kind() == ErrorKind::NotFound && source != Source::Server => {
+            Err(error)
+                if error.kind() == ErrorKind::NotFound && matches!(source, Source::Any | Source::InSync) =>
+            {
                 let found = own_history().map_err(|_| error)?;
                 eprintln!("larder: used this device's own history, because the server's does not have this");
                 Ok(found)
@@ -330,14 +341,48 @@ fn purge(context: &CliContext, path: Option<PathBuf>) -> Result<ExitCode> {
         return Ok(ExitCode::FAILURE);
     }
     let purged: u64 = client::decode(&progress::send_request(&store, StoreRequest::Purge { path }.into())?)?;
-    let collected = progress::send_request(&store, StoreRequest::Gc { accept_clock: false }.into())?;
-    let freed_bytes = client::decode::<GcResponse>(&collected)?.freed_bytes;
+    let freed_bytes = collect_garbage(&store)?;
+    let line = format_purged(&count(purged, "item"), freed_bytes);
+    context.print(&line, &json!({ "purged": purged, "freed_bytes": freed_bytes }));
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Permanently removes the earlier versions of a file. On the server, also frees their space. Fails if the path
+/// still lists versions, which belong to other files.
+fn purge_versions(context: &CliContext, history: PathHistory) -> Result<ExitCode> {
+    let history = PathHistory { server: history.server.with_accounts(), ..history };
+    let (response, store) = history.request(context, Source::ServerOnly, |server, api_path| {
+        let path = format!("{api_path}/versions/all?path={}", encoded(&history.path));
+        Ok((server.request("DELETE", &path, None)?, server.store().cloned()))
+    })?;
+    let PurgedVersions { purged, kept } = client::decode(&response)?;
+    let freed_bytes = match store {
+        Some(store) if purged > 0 => collect_garbage(&store)?,
+        _ => 0,
+    };
+    let mut text = format_purged(&count(purged, "earlier version"), freed_bytes);
+    if kept > 0 {
+        text += &format!(
+            "\nKept {} of other files that had this path: if those are deleted, run `larder deleted --purge` \
+             with this path on the server",
+            count(kept, "version")
+        );
+    }
+    context.print(&text, &json!({ "purged": purged, "kept": kept, "freed_bytes": freed_bytes }));
+    Ok(if kept == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Runs a garbage collection, and returns how many bytes it freed.
+fn collect_garbage(store: &StoreSettings) -> Result<u64> {
+    let collected = progress::send_request(store, StoreRequest::Gc { accept_clock: false }.into())?;
+    Ok(client::decode::<GcResponse>(&collected)?.freed_bytes)
+}
+
+fn format_purged(what: &str, freed_bytes: u64) -> String {
     // Nothing may have been freed yet, because space at the end of the log is only reclaimed once the disk is
     // nearly full.
     let freed = if freed_bytes == 0 { String::new() } else { format!(" and freed {}", size(freed_bytes)) };
-    let line = format!("Permanently removed {}{freed}", count(purged, "item"));
-    context.print(&line, &json!({ "purged": purged, "freed_bytes": freed_bytes }));
-    Ok(ExitCode::SUCCESS)
+    format!("Permanently removed {what}{freed}")
 }
 
 fn format_versions(versions: &[FileVersion]) -> String {

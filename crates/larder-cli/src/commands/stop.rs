@@ -41,7 +41,8 @@ impl StopArgs {
             service.control(&["stop"])?;
         } else {
             // This waits for a server that is still starting.
-            let Some(response) = client::request_with_retry(&store, &ControlRequest::Status { path: None })?
+            let Some(response) =
+                client::request_with_retry(&store, &ControlRequest::Status { path: None, space: false })?
             else {
                 return Err(not_running_error(context, &store.data));
             };

@@ -162,7 +162,10 @@ pub fn send_to_running(settings: &StoreSettings, request: &ControlRequest) -> Re
 
 /// Requests the drive's status using [`send_to_running`].
 pub fn status(settings: &StoreSettings) -> Result<Option<StatusResponse>> {
-    send_to_running(settings, &ControlRequest::Status { path: None })?.as_ref().map(decode).transpose()
+    send_to_running(settings, &ControlRequest::Status { path: None, space: false })?
+        .as_ref()
+        .map(decode)
+        .transpose()
 }
 
 /// Returns true if a process has the drive open and is accepting commands.
@@ -428,7 +431,8 @@ mod tests {
         lock.lock().expect("the lock is free");
         (&lock).write_all(process.id().to_string().as_bytes()).expect("the file is written");
         let stopped = kill_process(Pid::from_child(&process), Signal::STOP);
-        let response = stopped.map(|()| send_to_running(&settings, &ControlRequest::Status { path: None }));
+        let response = stopped
+            .map(|()| send_to_running(&settings, &ControlRequest::Status { path: None, space: false }));
         process.kill().expect("the process is killed");
         process.wait().expect("the process has exited");
         let error = response.expect("the process was stopped").expect_err("nothing answers");

@@ -105,8 +105,10 @@ impl RequestHandler {
         let drive = self.drive();
         let opened = &self.opened;
         match request {
-            ControlRequest::Status { path: None } => encode(self.status()),
-            ControlRequest::Status { path: Some(path) } => encode(self.path_status(&DrivePath::parse(path)?)),
+            ControlRequest::Status { path: None, space } => encode(self.status(space)),
+            ControlRequest::Status { path: Some(path), .. } => {
+                encode(self.path_status(&DrivePath::parse(path)?))
+            }
             ControlRequest::Manifest { path, after, reads } => {
                 let after = after.map(DrivePath::parse).transpose()?;
                 encode(self.manifest(&DrivePath::parse(path)?, after.as_ref(), reads))

@@ -30,6 +30,9 @@ pub enum ControlRequest {
     Status {
         /// The path to report on, or `None` for the whole drive.
         path: Option<Vec<u8>>,
+        /// Whether to include where a server's space went, which may start a measurement.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        space: bool,
     },
     /// List the files that are fully available on this device.
     Manifest {
@@ -336,7 +339,7 @@ mod tests {
     #[test]
     fn nested_requests_are_flat_on_the_wire() {
         for (request, line) in [
-            (ControlRequest::Status { path: None }, r#"{"op":"status","path":null}"#),
+            (ControlRequest::Status { path: None, space: false }, r#"{"op":"status","path":null}"#),
             (StoreRequest::Stats.into(), r#"{"op":"stats"}"#),
         ] {
             assert_eq!(serde_json::to_string(&request).expect("plain values always serialize"), line);

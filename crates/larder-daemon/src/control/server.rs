@@ -161,7 +161,7 @@ fn bypasses_lease_gate(request: &ControlRequest) -> bool {
     use ControlRequest::{Backup, Metrics, Status};
     matches!(
         request,
-        Status { path: None } | Metrics | Backup { request: BackupRequest::Status | BackupRequest::Run }
+        Status { path: None, .. } | Metrics | Backup { request: BackupRequest::Status | BackupRequest::Run }
     )
 }
 

@@ -5,14 +5,18 @@ use super::fetches::{self, Transfers};
 use super::handlers::RequestHandler;
 use super::json_path;
 use super::limits::LimitsResponse;
+use super::store::project_name;
 use crate::backup::status::BackupResponse;
 use crate::clock::tick;
 use crate::remote::session::RemoteSession;
 use crate::time::rfc3339;
 use larder_client::PeersStatus;
-use larder_core::{DrivePath, Error, ErrorKind, Node, NodeId, NodeKind, Result, Timestamp};
+use larder_core::{DrivePath, Error, ErrorKind, Node, NodeId, NodeKind, ProjectNumber, Result, Timestamp};
 use larder_drive::{Audience, LocalState};
 use larder_policy::transfer::percent_of;
+use larder_rest_api::describe_space;
+use larder_rest_proto::SpaceUsage;
+use larder_services::HOME;
 use larder_sync::PublishStatus;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -62,6 +66,9 @@ pub struct StatusResponse {
     pub available_bytes: u64,
     /// Number of files, folders and other nodes, including deleted ones that are still in the history.
     pub nodes: u64,
+    /// Where a server's disk space went, if that was requested and has been measured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub space: Option<SpaceUsage>,
     /// The server, if the drive is a mirror.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server: Option<ServerResponse>,
@@ -254,8 +261,8 @@ fn kind(kind: NodeKind) -> &'static str {
 }
 
 impl RequestHandler {
-    /// Returns the status of the drive.
-    pub fn status(&self) -> Result<StatusResponse> {
+    /// Returns the status of the drive. `with_space` adds where the space went.
+    pub fn status(&self, with_space: bool) -> Result<StatusResponse> {
         let usage = self.drive().quota().usage_for(Audience::Payer)?;
         let daemon = self.daemon();
         let tls = daemon.and_then(|daemon| daemon.tls.as_ref());
@@ -274,6 +281,7 @@ impl RequestHandler {
             with_deleted: self.drive().quota().counts_deleted(),
             available_bytes: usage.available_bytes,
             nodes: usage.nodes,
+            space: if with_space { self.space() } else { None },
             server: self.opened().remote_session().map(|session| ServerResponse {
                 url: session.server().to_owned(),
                 synced: session.synced_at().map(rfc3339),
@@ -294,6 +302,14 @@ impl RequestHandler {
     pub(super) fn notify_status(&self) -> Option<NotifyStatus> {
         let notifier = self.notifier()?;
         Some(NotifyStatus { target: notifier.target().to_string(), error: notifier.last_error() })
+    }
+
+    fn space(&self) -> Option<SpaceUsage> {
+        let name = |project| match project {
+            ProjectNumber::HOME => Some(HOME.to_owned()),
+            _ => Some(project_name(self.opened(), project)),
+        };
+        Some(describe_space(self.opened().space()?, name))
     }
 
     /// Returns the files that could not be stored, with reasons, or `None` if there are none.

@@ -199,7 +199,7 @@ pub fn damaged_paths(opened: &OpenDrive, damaged: Vec<DamagedFile>) -> Vec<Strin
 }
 
 /// Returns the name of a project, or its number if the name cannot be read.
-fn project_name(opened: &OpenDrive, project: ProjectNumber) -> String {
+pub(super) fn project_name(opened: &OpenDrive, project: ProjectNumber) -> String {
     let name = || {
         let services = opened.services()?;
         let id = services.projects().project_id(project)?.unwrap_or_default();

@@ -17,9 +17,10 @@ use crate::drive::lease::PrimaryStore;
 use crate::drive::mounts::parse_options;
 use crate::remote::project_url::ProjectUrl;
 use crate::remote::session::{MirrorDeps, MirrorSettings, RemoteSession};
+use crate::space::SpaceMeter;
 use larder_backends::postgres::PrimaryLease;
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, Timestamp};
-use larder_drive::maintenance::{GcReport, Maintenance, ScrubReport, TaskProgress};
+use larder_drive::maintenance::{GcReport, Maintenance, ScrubReport, SpaceReport, TaskProgress};
 use larder_drive::{Clock, Drive, DriveDeps, DriveSettings, is_purged};
 use larder_policy::Rate;
 use larder_server::lease_gate::LeaseGate;
@@ -27,7 +28,7 @@ use larder_services::{Services, ServicesDeps, ServicesSettings};
 use larder_store::catalog::HostedContent;
 use larder_store::log::backup::{LogBackup, TrustedTime};
 use larder_store::log::{self, LogStore};
-use larder_store::{Capacity, CapacityStore, KvCatalog, ProjectStore, Projects};
+use larder_store::{Capacity, CapacityStore, ChunkStore, KvCatalog, ProjectStore, Projects};
 use larder_sync::PublishSettings;
 use larder_sync::evictor::{self, Evictor};
 use parking_lot::Mutex;
@@ -60,6 +61,7 @@ pub struct OpenDrive {
     backup_sender: Mutex<Option<BackupSender>>,
     /// True after `larder backup stop`.
     is_backup_stopped: AtomicBool,
+    space_meter: SpaceMeter,
 }
 
 impl OpenDrive {
@@ -171,6 +173,7 @@ impl OpenDrive {
             evictor,
             backup_sender,
             is_backup_stopped,
+            space_meter: SpaceMeter::default(),
         })
     }
 
@@ -252,7 +255,30 @@ impl OpenDrive {
         if let Err(error) = self.remove_stale_thumbnails() {
             tracing::warn!(%error, "failed to remove thumbnails");
         }
+        self.space_meter.record_collection();
         Ok(collected)
+    }
+
+    /// Returns the latest measurement of where the space went, and starts a new one if it is due. Waits half a
+    /// second at most. Returns `None` for a mirror, and before the first measurement has finished.
+    pub fn space(&self) -> Option<SpaceReport> {
+        if self.sync.is_some() {
+            return None;
+        }
+        let report = || {
+            let has_projects = self.maintenance.projects.has_other_projects()?;
+            let services = if has_projects { Some(self.services()?) } else { None };
+            let maintenance = self.maintenance.clone();
+            self.space_meter.report(self.store.log_bytes()?, self.store.has_offloaded(), move || {
+                let deleted = services.map(|services| services.drives().deleted_projects()).transpose()?;
+                maintenance.measure_space(&deleted.unwrap_or_default())
+            })
+        };
+        // The rest of a status matters most when something is broken, so do not fail it.
+        report().unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to measure the disk usage");
+            None
+        })
     }
 
     /// Returns the folder of the thumbnail cache.
@@ -276,7 +302,8 @@ impl OpenDrive {
     }
 
     fn purge_and_collect(&self, accept_clock: bool, progress: &dyn Fn(TaskProgress)) -> Result<GcReport> {
-        if !self.maintenance.projects.has_other_projects()? {
+        // A server needs its services even if it has only `home`, because they apply its retention period.
+        if self.sync.is_some() {
             return self.maintenance.collect_garbage(accept_clock, progress);
         }
         if accept_clock {
@@ -440,6 +467,7 @@ impl OpenDrive {
     /// Makes all data durable, spends up to a few seconds on a final backup, and closes the store.
     pub fn close(&self) -> Result<()> {
         self.cancel_waits();
+        self.space_meter.stop();
         let backup_sender = self.backup_sender.lock().take();
         // Skip the final backup in a cluster: the next primary reads the rest from the WAL tail, and must not
         // be kept waiting.

@@ -123,6 +123,7 @@ pub(crate) fn purge(call: &ApiCall) -> HandlerResult {
     let handle = open_project(call, ProjectAction::Manage)?;
     let deletion = find_deleted(call, &handle, call.param("id"))?;
     handle.drive.history().purge_deleted(&actor(&handle, call.require_caller()?), &deletion)?;
+    call.services.audit().record_purge(call.require_caller()?, &handle);
     Ok(Reply::empty())
 }
 

@@ -1,4 +1,4 @@
-//! Earlier versions of a path: lists them, restores one, or permanently deletes one.
+//! Earlier versions of a path: lists them, restores one, or permanently deletes them.
 
 use super::drive_call::{DriveCall, requires_root_error};
 use super::trash::respond;
@@ -11,7 +11,7 @@ use crate::values::author::change_author;
 use larder_api_common::{Failure, Query};
 use larder_core::{DrivePath, NodeId, Result, Timestamp};
 use larder_drive::{RestorePoint, VersionEntry};
-use larder_rest_proto::{FileType, FileVersion, VersionToRestore, time};
+use larder_rest_proto::{FileType, FileVersion, PurgedVersions, VersionToRestore, time};
 use larder_services::{ProjectAction, RecordPage};
 use larder_store::catalog::RecordCursor;
 use std::collections::HashMap;
@@ -134,7 +134,25 @@ pub(crate) fn purge(call: &ApiCall) -> HandlerResult {
     let until = time::parse("until", &call.param_or_query("until")?)?;
     let handle = open_project(call, ProjectAction::Manage)?;
     handle.drive.history().purge_version(&actor(&handle, call.require_caller()?), &path, until)?;
+    call.services.audit().record_purge(call.require_caller()?, &handle);
     Ok(Reply::empty())
+}
+
+/// Permanently deletes all earlier versions of a file.
+pub(crate) fn purge_all(call: &ApiCall) -> HandlerResult {
+    let path = parse_path("path", &call.param_or_query("path")?)?;
+    let caller = call.require_caller()?;
+    let handle = open_project(call, ProjectAction::Manage)?;
+    let file = handle.drive.resolve(&path)?;
+    let history = handle.drive.history();
+    let purged = history.purge_versions(&actor(&handle, caller), &file);
+    // A purge that was interrupted may have deleted some versions.
+    if file.is_file() && !matches!(purged, Ok(0)) {
+        call.services.audit().record_purge(caller, &handle);
+    }
+    let purged = purged?;
+    let kept = history.versions(&path)?.iter().filter(|state| state.node.id != file.id).count() as u64;
+    Ok(Reply::ok(&PurgedVersions { purged, kept }))
 }
 
 /// Returns a version's end time in nanoseconds, or `i64::MAX` for the current version.

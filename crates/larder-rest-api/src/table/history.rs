@@ -6,7 +6,8 @@ use crate::files::{bulk_restore, past, trash, undo, update, versions};
 use crate::jobs;
 use crate::parameters::ParameterFormat::{RequiredText, Text, Time};
 use larder_rest_proto::{
-    ChangesToUndo, DeletedFile, FileVersion, RestoredFile, RestoredFiles, UndoResult, VersionToRestore,
+    ChangesToUndo, DeletedFile, FileVersion, PurgedVersions, RestoredFile, RestoredFiles, UndoResult,
+    VersionToRestore,
 };
 use larder_services::ProjectAction;
 
@@ -62,6 +63,11 @@ pub(super) const PURGE_VERSION: Endpoint =
             ("path", RequiredText, "The file."),
             ("until", Time, "The version's `until` time from the version list. Required."),
         ]);
+pub(super) const PURGE_VERSIONS: Endpoint =
+    Endpoint::new("DELETE", "/api/projects/{project}/versions/all", MANAGE, versions::purge_all)
+        .summary("Permanently deletes all earlier versions of a file. The current version stays.")
+        .query(&[("path", RequiredText, "The file.")])
+        .returns::<PurgedVersions>(200);
 pub(super) const RESTORE_VERSION: Endpoint =
     Endpoint::new("POST", "/api/projects/{project}/versions/restore", WRITE, versions::restore)
         .summary("Restores an earlier version. The current version is kept in the history.")

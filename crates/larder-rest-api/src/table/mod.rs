@@ -296,6 +296,7 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
     history::PURGE_DELETED,
     history::LIST_VERSIONS,
     history::PURGE_VERSION,
+    history::PURGE_VERSIONS,
     history::RESTORE_VERSION,
     history::LIST_MOMENTS,
     history::SHOW_JOB,

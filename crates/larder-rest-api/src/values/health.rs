@@ -1,6 +1,8 @@
 //! Types that describe a server's health. The daemon does the monitoring.
 
 use larder_core::{ProjectNumber, Result, Timestamp};
+use larder_drive::maintenance::SpaceReport;
+use larder_rest_proto::{LargeHistory, SpaceUsage, time};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
@@ -18,6 +20,8 @@ pub struct HealthReport {
     pub used_bytes: u64,
     /// Approximate free space on the disk or, for a drive with a backup, within the configured drive size.
     pub available_bytes: u64,
+    /// Where the space went, if that has been measured.
+    pub space: Option<SpaceReport>,
     /// False if no backup is configured. This is not a warning, because the operator may use snapshots.
     pub has_backup: bool,
     /// The last scrub, if there was one.
@@ -101,5 +105,35 @@ impl HealthSource {
 impl fmt::Debug for HealthSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("HealthSource").finish_non_exhaustive()
+    }
+}
+
+/// Converts a measurement for a response. Files are left out if `project_name` returns `None` for their project.
+pub fn describe_space(
+    report: SpaceReport,
+    project_name: impl Fn(ProjectNumber) -> Option<String>,
+) -> SpaceUsage {
+    let SpaceReport { measured_at, referenced, garbage_bytes, overhead_bytes, offloaded_bytes } = report;
+    let mut largest_histories = Vec::new();
+    for file in referenced.largest_histories {
+        if let Some(project) = project_name(file.project) {
+            let path = file.path.to_text();
+            largest_histories.push(LargeHistory {
+                project,
+                path,
+                versions: file.versions,
+                bytes: file.bytes,
+            });
+        }
+    }
+    SpaceUsage {
+        measured_at: time::rfc3339(measured_at),
+        current_bytes: referenced.current_bytes,
+        version_bytes: referenced.version_bytes,
+        deleted_bytes: referenced.deleted_bytes,
+        garbage_bytes,
+        other_bytes: overhead_bytes + referenced.upload_bytes,
+        offloaded_bytes,
+        largest_histories,
     }
 }

@@ -16,7 +16,7 @@ use larder_store::catalog::{HostedContent, RawTable, records};
 use larder_store::{Durability, Op, ProjectStore};
 use parking_lot::Mutex;
 use quota::{PayerQuota, QuotaShare};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, OnceLock, Weak};
 
 /// Like [`larder_drive::LossObserver`], for all projects.
@@ -30,6 +30,8 @@ pub struct Drives {
     records: Records,
     store: Arc<dyn ProjectStore>,
     home: Arc<Drive>,
+    /// The retention period of projects that have not set their own, from the server's settings.
+    default_history_ns: i64,
     clock: Clock,
     random: fn(&mut [u8]),
     hosts: Arc<HostDevices>,
@@ -46,6 +48,7 @@ impl Drives {
             records: records.clone(),
             store: deps.store.clone(),
             home: deps.home.clone(),
+            default_history_ns: deps.home.retention().history_ns(),
             clock: deps.clock.clone(),
             random: deps.random,
             hosts: hosts.clone(),
@@ -189,7 +192,8 @@ impl Drives {
     /// others.
     pub fn maintain_projects(&self) -> Result<usize> {
         let mut count = 0;
-        let mut outcome = Ok(());
+        // If the retention period of `home` was shortened earlier, the shorter period may apply by now.
+        let mut outcome = self.reload_settings(ProjectNumber::HOME);
         self.records.for_each(|Versioned { record: project, .. }: Versioned<ProjectRecord>| {
             if project.number != ProjectNumber::HOME && !project.is_purged {
                 match self.maintain(&project) {
@@ -249,6 +253,18 @@ impl Drives {
         Ok(drives)
     }
 
+    /// Returns the projects that have been deleted.
+    pub fn deleted_projects(&self) -> Result<HashSet<ProjectNumber>> {
+        let mut deleted = HashSet::new();
+        self.records.for_each(|Versioned { record: project, .. }: Versioned<ProjectRecord>| {
+            if project.purge_at.is_some() {
+                deleted.insert(project.number);
+            }
+            Ok(())
+        })?;
+        Ok(deleted)
+    }
+
     fn maintain(&self, project: &ProjectRecord) -> Result<usize> {
         let drive = self.open(project.number)?;
         // If the retention period was shortened earlier, the shorter period may have taken effect by now.
@@ -286,7 +302,7 @@ impl Drives {
     /// Returns the history retention period currently in effect for a project.
     pub(crate) fn effective_history_ns(&self, project: &ProjectRecord) -> i64 {
         let project_ns = project.history_days.map(|days| i64::from(days).saturating_mul(DAY_NS));
-        let configured_ns = project_ns.unwrap_or_else(|| self.home.retention().history_ns());
+        let configured_ns = project_ns.unwrap_or(self.default_history_ns);
         let former = project
             .former_history
             .filter(|former| self.home.retention().accepted_now() < former.applies_until);

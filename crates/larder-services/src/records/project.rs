@@ -23,7 +23,7 @@ pub struct ProjectRecord {
     /// The project's quota in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota_bytes: Option<u64>,
-    /// How many days of history are kept. `None` means the same as for `home`.
+    /// How many days of history are kept. `None` means the server's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history_days: Option<u32>,
     /// The longer retention that still applies after `history_days` was lowered.

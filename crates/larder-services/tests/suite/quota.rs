@@ -167,10 +167,7 @@ fn home_has_its_own_quota() {
     assert_eq!(services.home().quota().own_limit(), 50, "mounts send no requests");
     let services = store.open().expect("the services open again");
     assert_eq!(services.home().quota().own_limit(), 50);
-    let history_change = ProjectChange { history_days: Some(Some(1)), ..ProjectChange::default() };
+    let rename = ProjectChange { name: Some("house".to_owned()), ..ProjectChange::default() };
     let current = services.projects().info(&operator(), HOME).expect("an admin sees it").project;
-    assert_eq!(
-        error_kind(services.projects().change(&operator(), &current, history_change)),
-        ErrorKind::Denied
-    );
+    assert_eq!(error_kind(services.projects().change(&operator(), &current, rename)), ErrorKind::Denied);
 }

@@ -90,7 +90,7 @@ impl StatusArgs {
     /// A path selects the projects mounted in that folder, or else the drive that contains it. Without a
     /// path, the local drive and all mounts are shown.
     fn drives(&self, context: &CliContext) -> Result<(Vec<StoreSettings>, ControlRequest)> {
-        let drive_status = ControlRequest::Status { path: None };
+        let drive_status = ControlRequest::Status { path: None, space: true };
         let Some(path) = &self.path else { return Ok((context.all_drives()?, drive_status)) };
         let projects = context.projects_in(path)?;
         if !projects.is_empty() {
@@ -100,7 +100,7 @@ impl StatusArgs {
         let is_mount = mount_table::all()?.iter().any(|mount| mount.dir == absolute_path);
         let (store, path) = context.resolve(path)?;
         // For a mount point, the drive's status is more useful than the status of its root folder.
-        Ok((vec![store], ControlRequest::Status { path: (!is_mount).then_some(path) }))
+        Ok((vec![store], ControlRequest::Status { path: (!is_mount).then_some(path), space: true }))
     }
 }
 
@@ -211,7 +211,7 @@ fn formatter(
 ) -> Result<Box<dyn Fn(usize) -> String>> {
     let verbose = context.options.verbose;
     let detail = move |max_fetches| Detail { verbose, max_fetches };
-    if let ControlRequest::Status { path: Some(_) } = request {
+    if let ControlRequest::Status { path: Some(_), .. } = request {
         let status: PathStatus = client::decode(response)?;
         return Ok(Box::new(move |max| escape::lines(&text::path(&status, detail(max))).into_owned()));
     }

@@ -72,7 +72,8 @@ fn format_with_hint(error: &Error) -> String {
 fn unsent(context: &CliContext, data: PathBuf) -> Option<(String, u64)> {
     let project = ProjectUrl::read(&data).ok()??.project;
     let store = context.store_in(Some(data)).ok()?;
-    let response = client::execute(&store, ControlRequest::Status { path: None }, &|_| {}).ok()?;
+    let response =
+        client::execute(&store, ControlRequest::Status { path: None, space: false }, &|_| {}).ok()?;
     let changes = client::decode::<StatusResponse>(&response).ok()?.unsent?.changes;
     (changes > 0).then_some((project, changes))
 }

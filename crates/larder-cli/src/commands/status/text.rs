@@ -4,7 +4,7 @@
 use crate::backup;
 use crate::commands::limit::{mode, summary};
 use crate::commands::push::add_changes;
-use crate::output::{Fields, Table, count, duration, files, number, size};
+use crate::output::{self, Fields, Table, count, duration, files, number, size};
 use larder_client::PeersStatus;
 use larder_daemon::control::fetches::{FetchCauseResponse, TransferResponse, Transfers};
 use larder_daemon::control::limits::LimitsResponse;
@@ -12,6 +12,7 @@ use larder_daemon::control::status::{LockResponse, PathStatus, ServerResponse, S
 use larder_daemon::time::to_local;
 use larder_drive::fetch::PauseFlags;
 use larder_policy::{NetworkMode, TransferState};
+use larder_rest_proto::{LargeHistory, SpaceUsage};
 use larder_sync::PublishStatus;
 
 /// The amount of detail that is shown.
@@ -43,6 +44,11 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
     let deleted = if status.with_deleted { ", including deleted files" } else { "" };
     fields.add("Size", format!("{}{deleted}", size(status.used_bytes)));
     fields.add("Free", size(status.available_bytes));
+    match &status.space {
+        Some(space) => add_space(&mut fields, space),
+        None if status.running && status.server.is_none() => fields.add("Stored", "not measured yet"),
+        None => {}
+    }
     fields.add_each("Backup", status.backup.as_ref().map(backup::summary));
     if let Some(limits) = summary(&status.limits) {
         fields.add("Limits", limits);
@@ -74,6 +80,31 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
         add_changes(&mut fields, unsent, detail.verbose);
     }
     with_transfers(fields, status.transfers.as_ref(), detail)
+}
+
+/// Adds fields for where the disk space went, and for the files with the largest history.
+fn add_space(fields: &mut Fields, space: &SpaceUsage) {
+    let parts = [
+        (space.current_bytes, "current files"),
+        (space.version_bytes, "old versions"),
+        (space.deleted_bytes, "deleted files"),
+        (space.garbage_bytes, "garbage"),
+        (space.other_bytes, "index, thumbnails and reserve"),
+    ];
+    let total = size(parts.iter().map(|(bytes, _)| bytes).sum());
+    let offloaded = match space.offloaded_bytes {
+        0 => String::new(),
+        bytes => format!(" ({} offloaded)", size(bytes)),
+    };
+    fields
+        .add("Stored", format!("{total}{offloaded} in all projects, as of {}", to_local(&space.measured_at)));
+    for (bytes, name) in parts {
+        fields.add("", format!("{:>10}  {name}", size(bytes)));
+    }
+    let line = |LargeHistory { project, path, versions, bytes }: &LargeHistory| {
+        format!("{:>10}  {project}{}, {}", size(*bytes), output::path(path), count(*versions, "old version"))
+    };
+    fields.add_each("History", space.largest_histories.iter().map(line));
 }
 
 /// Describes the connection of a device to its server.
@@ -373,6 +404,20 @@ mod tests {
             nodes: 1201,
             used_bytes: 3 << 30,
             available_bytes: 200 << 30,
+            space: Some(SpaceUsage {
+                measured_at: "then".into(),
+                current_bytes: 2 << 30,
+                version_bytes: 900 << 20,
+                deleted_bytes: 60 << 20,
+                other_bytes: 64 << 20,
+                largest_histories: vec![LargeHistory {
+                    project: "home".into(),
+                    path: "vm.img".into(),
+                    versions: 9,
+                    bytes: 800 << 20,
+                }],
+                ..SpaceUsage::default()
+            }),
             backup: Some(larder_daemon::backup::status::BackupResponse {
                 role: larder_daemon::backup::status::Role::Primary,
                 is_complete: true,
@@ -388,6 +433,13 @@ mod tests {
             Files    1,200, including folders and deleted files
             Size     3.0 GiB
             Free     200.0 GiB
+            Stored   3.0 GiB in all projects, as of then
+                        2.0 GiB  current files
+                      900.0 MiB  old versions
+                       60.0 MiB  deleted files
+                            0 B  garbage
+                       64.0 MiB  index, thumbnails and reserve
+            History   800.0 MiB  home/vm.img, 9 old versions
             Backup   up to date
         "#]]
         .assert_eq(&drive(&status, SHORT));

@@ -128,6 +128,7 @@ const EXPECTED: &[(&str, Row)] = &[
     ("DELETE /api/projects/{project}/trash/{id}", MANAGE),
     ("GET /api/projects/{project}/versions", READ_FILES),
     ("DELETE /api/projects/{project}/versions", MANAGE),
+    ("DELETE /api/projects/{project}/versions/all", MANAGE),
     ("POST /api/projects/{project}/versions/restore", WRITE_FILES),
     ("GET /api/projects/{project}/moments", READ_FILES),
     ("GET /api/jobs/{id}", UPLOAD),

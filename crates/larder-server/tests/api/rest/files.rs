@@ -343,3 +343,20 @@ fn owner_can_purge_a_single_version() {
     let sizes: Vec<&Value> = remaining.iter().map(|version| &version["size"]).collect();
     assert_eq!(sizes, [&json!(3), &json!(1)]);
 }
+
+#[test]
+fn purging_all_versions_is_audited_without_the_path() {
+    let world = World::new();
+    let ann = caller(&world, "ann");
+    for text in ["1", "22", "333"] {
+        world.clock.advance(1_000_000_000);
+        world.put(ROOT, "diary", text.as_bytes());
+    }
+    let line = |path: &str| format!("DELETE /api/projects/home/versions/all?path={path}");
+    assert_eq!(ok(&world, &ann, &line("diary"), Value::Null), json!({ "purged": 2, "kept": 0 }));
+    assert_eq!(read(&world, &ann, "versions?path=diary")["items"].as_array().map(Vec::len), Some(1));
+    send(&world, Ok(&ann), &line("nothing"), &[], &Value::Null).assert_problem(404, "not-found");
+    let events = ok(&world, &ann, "GET /api/audit?project=home", Value::Null);
+    assert_eq!(events["items"][0]["event"], "history-purged");
+    assert!(!events.to_string().contains("diary"), "{events}");
+}

@@ -3,7 +3,7 @@
 use crate::support::{DAY, add_project, new_project, services, users, write};
 use larder_core::Timestamp;
 use larder_services::{
-    AuditFilter, Caller, NewProject, ProjectAction, ProjectChange, ProjectRecord, Services, retry,
+    AuditFilter, Caller, HOME, NewProject, ProjectAction, ProjectChange, ProjectRecord, Services, retry,
 };
 
 /// Sets a project's history retention in days.
@@ -96,4 +96,27 @@ fn shorter_retention_can_be_undone_for_7_days() {
     assert_eq!((purged(), drive.retention().history_ns()), (1, DAY));
     let listed = services.projects().info(&ann, &id).expect("she sees the project").project.record;
     assert_eq!((listed.history_days, listed.former_history), (Some(1), None));
+}
+
+#[test]
+fn retention_of_home_applies_only_to_home() {
+    let (services, store) = services();
+    let [ann] = users(&services, ["ann"]);
+    let id = add_project(&services, &ann, "work").id;
+    let operator = Caller::operator("");
+    let home_ns = |services: &Services| services.home().retention().history_ns();
+    change_history(&services, &operator, HOME, Some(1));
+    assert_eq!(home_ns(&services), 30 * DAY, "a reduction can be undone for 7 days");
+    store.clock.advance(8 * DAY);
+    services.drives().maintain_projects().expect("the history is purged");
+    let work = services.access().open_project(&ann, &id, ProjectAction::Read).expect("she is a member").drive;
+    assert_eq!((home_ns(&services), work.retention().history_ns()), (DAY, 30 * DAY));
+
+    change_history(&services, &operator, HOME, Some(90));
+    let services = store.open().expect("the services open again");
+    assert_eq!(home_ns(&services), 90 * DAY);
+    change_history(&services, &operator, HOME, None);
+    store.clock.advance(8 * DAY);
+    services.drives().maintain_projects().expect("the history is purged");
+    assert_eq!(home_ns(&services), 30 * DAY);
 }
