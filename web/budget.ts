@@ -3,9 +3,12 @@
 import { brotliCompressSync } from "node:zlib";
 import type { Plugin, Rolldown } from "vite";
 
-/** Limits in bytes after Brotli: for everything loaded before the first rows, and for all pages together. */
+/** Limits in bytes after Brotli: for everything loaded before the first rows, and for all members' pages. */
 const MAX_INITIAL_BYTES = 45_000;
-const MAX_TOTAL_BYTES = 150_000;
+const MAX_TOTAL_BYTES = 145_500;
+/** The admin pages have their own limit, because members never open them. Their texts count for everyone. */
+const MAX_ADMIN_BYTES = 5_500;
+const ADMIN_FILES = /server-page/;
 /** Rooms have their own limit: their word list and Argon2 alone take 8 KB, and few visits need them. */
 const MAX_ROOMS_BYTES = 35_000;
 const ROOM_FILES = /room/;
@@ -30,17 +33,26 @@ export function budget(): Plugin {
       if (catalogs.length === 0) this.error("found no catalogs in the bundle");
       const catalogFiles = catalogs.flatMap(({ core, features }) => [core, features]);
       const appFiles = [...sizes.keys()].filter((name) => !catalogFiles.includes(name));
-      const pageFiles = appFiles.filter((name) => !EXEMPT_FILES.test(name) && !ROOM_FILES.test(name));
+      const pageFiles = appFiles.filter(
+        (name) => ![EXEMPT_FILES, ROOM_FILES, ADMIN_FILES].some((files) => files.test(name)),
+      );
 
       // A user needs only one language, so the largest one counts.
       const initial = Math.max(...catalogs.map(({ core }) => sum(withImports(bundle, [...entries, core]))));
       const total = Math.max(...catalogs.map(({ core, features }) => sum([...pageFiles, core, features])));
       const rooms = sum(appFiles.filter((name) => ROOM_FILES.test(name)));
+      const admin = sum(appFiles.filter((name) => ADMIN_FILES.test(name)));
 
       console.log(`before the first rows: ${initial} of ${MAX_INITIAL_BYTES} bytes`);
-      console.log(`all pages: ${total} of ${MAX_TOTAL_BYTES} bytes`);
+      console.log(`members' pages: ${total} of ${MAX_TOTAL_BYTES} bytes`);
       console.log(`rooms: ${rooms} of ${MAX_ROOMS_BYTES} bytes`);
-      if (initial > MAX_INITIAL_BYTES || total > MAX_TOTAL_BYTES || rooms > MAX_ROOMS_BYTES)
+      console.log(`admin pages: ${admin} of ${MAX_ADMIN_BYTES} bytes`);
+      if (
+        initial > MAX_INITIAL_BYTES ||
+        total > MAX_TOTAL_BYTES ||
+        rooms > MAX_ROOMS_BYTES ||
+        admin > MAX_ADMIN_BYTES
+      )
         this.error("the bundle is over its size budget: load more of the app on demand");
     },
   };

@@ -68,6 +68,46 @@ test("a scrub finds damaged files, and the warning clears once they are uploaded
   assertNoFaults(page);
 });
 
+test("the health page names large histories, and an owner can purge them and limit the history", async () => {
+  const eve = await server.addUser("eve");
+  await server.send("POST", "/api/projects", { by: eve, body: { name: "Private" } });
+  for (let version = 0; version < 3; version++) {
+    await server.put("Disk.img", randomBytes(1_000_000));
+    await server.send("PUT", "/dav/Private/Secret.img", { by: eve, body: randomBytes(1_000_000) });
+  }
+  const page = await browser.open(`${server.url}/server/health`);
+  await logIn(page, server.admin);
+  const storage = page.getByRole("region", { name: "Storage" });
+  await storage
+    .getByRole("listitem")
+    .filter({ hasText: "Earlier versions" })
+    .getByText("4 MB")
+    .waitFor({ timeout: 90_000 });
+  const histories = page.getByRole("region", { name: "Files with the largest history" }).getByRole("link");
+  assert.deepEqual(await histories.allInnerTexts(), ["Disk.img"], "no names from projects of others");
+  await assertAccessible(page);
+
+  await histories.click();
+  await page.getByRole("button", { name: "More for Disk.img" }).click();
+  await page.getByRole("menuitem", { name: "Details and versions" }).click();
+  await page.getByRole("button", { name: "Delete earlier versions" }).click();
+  await page.getByRole("button", { name: "Delete forever" }).click();
+  await page.getByText("Deleted 2 versions").waitFor();
+
+  await page.getByRole("button", { name: "More for Disk.img" }).click();
+  await page.getByRole("menuitem", { name: "Share" }).click();
+  await page.getByRole("button", { name: "Settings for home" }).click();
+  await page.getByLabel("Days of history").fill("90");
+  await page.getByRole("switch", { name: "download from each other" }).click();
+  await assertAccessible(page);
+  await page.getByRole("button", { name: "Save" }).click();
+  await page.getByRole("dialog").waitFor({ state: "detached" });
+  const { history_days, member_peers } = await read("/api/projects/home");
+  assert.deepEqual([history_days, member_peers], [90, true]);
+  assertNoFaults(page);
+  await page.close();
+});
+
 test("users see how much storage is available to them", async () => {
   const [carla, dan] = [await server.addUser("carla", null), await server.addUser("dan", null)];
   await server.send("PATCH", "/api/users/carla", { body: { quota: 50_000_000 } });

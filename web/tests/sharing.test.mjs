@@ -45,6 +45,9 @@ test("a link can be created with one click, restricted and revoked", async () =>
   await guest.getByRole("link", { name: "front.txt" }).waitFor();
   await assertAccessible(guest);
   await dialog.getByRole("combobox", { name: "They can" }).selectOption("both");
+  const changed = page.waitForResponse((response) => response.request().postData()?.includes("upload_bytes"));
+  await dialog.getByRole("combobox", { name: "Upload limit" }).selectOption("1 GB");
+  assert.equal((await (await changed).json()).upload_bytes, 1_000_000_000);
   await dialog.getByRole("button", { name: "Add one" }).click();
   await dialog.getByText("Password copied.").waitFor();
   const password = await copied(page);

@@ -9,6 +9,7 @@ import { Icon } from "../components/icon";
 import { attempt } from "../components/toasts";
 import { featureTexts } from "../i18n";
 import { Chart } from "./chart";
+import { HistoriesCard, SpaceCard } from "./space";
 
 type Status = Schemas["ServerStatus"];
 
@@ -63,30 +64,24 @@ export function Health() {
         <>
           <HealthSummary status={status()} />
           <div class="cols">
-            <Card
-              title={texts().space}
-              note={texts().free(formatSize(status().used), formatSize(status().available))}
-            >
-              <li>
-                <progress
-                  aria-label={texts().space}
-                  value={status().used}
-                  max={status().used + status().available}
-                />
-              </li>
-            </Card>
-            <Card title={texts().check} note={lastCheck(status())}>
-              <li>
-                <small class="grow muted">
-                  <Show when={!isBusy() && health.latest!.schedule?.next_run_at}>
-                    {(next) => <>{texts().next(formatDate(next()))}</>}
-                  </Show>
-                </small>
-                <button class="btn" disabled={isBusy()} onClick={startScrub}>
-                  {isBusy() ? texts().running : health.latest!.schedule ? texts().now : texts().begin}
-                </button>
-              </li>
-            </Card>
+            <SpaceCard status={status()} />
+            <div class="stack">
+              <Card title={texts().check} note={lastCheck(status())}>
+                <li>
+                  <small class="grow muted">
+                    <Show when={!isBusy() && health.latest!.schedule?.next_run_at}>
+                      {(next) => <>{texts().next(formatDate(next()))}</>}
+                    </Show>
+                  </small>
+                  <button class="btn" disabled={isBusy()} onClick={startScrub}>
+                    {isBusy() ? texts().running : health.latest!.schedule ? texts().now : texts().begin}
+                  </button>
+                </li>
+              </Card>
+              <Show when={status().space?.largest_histories.length}>
+                <HistoriesCard files={status().space!.largest_histories} />
+              </Show>
+            </div>
           </div>
           <h2 class="card-title">{texts().day}</h2>
           <div class="charts">

@@ -10,6 +10,7 @@ import { Form } from "../components/form";
 import { Icon } from "../components/icon";
 import { attempt, showToast } from "../components/toasts";
 import { featureTexts } from "../i18n";
+import { RetentionField, retentionDays } from "../people/project-settings";
 import { parseGigabytes, GIGABYTE } from "./people-dialogs";
 
 const texts = () => featureTexts().admin.projects;
@@ -56,7 +57,7 @@ function ProjectRow(props: { project: Project; onChanged: () => void }) {
           <button
             class="btn icon"
             aria-label={texts().space(props.project.name)}
-            onClick={() => openDialog((close) => <ProjectQuota {...props} onClose={close} />)}
+            onClick={() => openDialog((close) => <ProjectStorage {...props} onClose={close} />)}
           >
             <Icon name="settings" />
           </button>
@@ -70,12 +71,13 @@ function ProjectRow(props: { project: Project; onChanged: () => void }) {
   );
 }
 
-function ProjectQuota(props: { project: Project; onChanged: () => void; onClose: () => void }) {
+function ProjectStorage(props: { project: Project; onChanged: () => void; onClose: () => void }) {
   async function save(field: (name: string) => string) {
     await api.patch("/api/projects/{project}", {
       params: { project: props.project.id },
-      body: { quota: parseGigabytes(field("quota")) },
+      body: { quota: parseGigabytes(field("quota")), history_days: retentionDays(field) },
     });
+    await loadProjects();
     props.onChanged();
     props.onClose();
   }
@@ -91,6 +93,7 @@ function ProjectQuota(props: { project: Project; onChanged: () => void; onClose:
           value={props.project.quota ? props.project.quota / GIGABYTE : ""}
           autofocus
         />
+        <RetentionField project={props.project} />
       </Form>
     </Dialog>
   );

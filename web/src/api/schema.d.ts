@@ -1575,6 +1575,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/projects/{project}/versions/all": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /**
+         * Permanently deletes all earlier versions of a file. The current version stays.
+         * @description Owners of the project, and admins.
+         */
+        delete: operations["delete_api_projects_project_versions_all"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/projects/{project}/versions/restore": {
         parameters: {
             query?: never;
@@ -3423,6 +3443,26 @@ export interface components {
             /** @description The value for the `Larder-Room` header: 64 hexadecimal digits. */
             token: string;
         };
+        LargeHistory: {
+            bytes: number;
+            path: string;
+            project: string;
+            versions: number;
+        };
+        PurgedVersions: {
+            kept: number;
+            purged: number;
+        };
+        SpaceUsage: {
+            current_bytes: number;
+            deleted_bytes: number;
+            garbage_bytes: number;
+            offloaded_bytes: number;
+            other_bytes: number;
+            version_bytes: number;
+            largest_histories: components["schemas"]["LargeHistory"][];
+            measured_at: string;
+        };
         /** @description The result of a scrub. */
         LastScrub: {
             /**
@@ -4856,6 +4896,7 @@ export interface components {
             /** @description False if the drive has no backup. */
             has_backup: boolean;
             last_scrub?: components["schemas"]["LastScrub"] | null;
+            space?: components["schemas"]["SpaceUsage"] | null;
             /**
              * Format: date-time
              * @description When the process started.
@@ -8941,6 +8982,40 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content?: never;
+            };
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_api_projects_project_versions_all: {
+        parameters: {
+            query: {
+                /** @description The file. */
+                path: string;
+            };
+            header?: never;
+            path: {
+                project: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["PurgedVersions"];
+                };
             };
             /** @description A problem. `kind` is for applications, and `detail` is for people */
             default: {

@@ -4,7 +4,10 @@ import { For, Show, createResource } from "solid-js";
 import { api } from "../api/client";
 import type { Entry, Version } from "../api/types";
 import type { FolderParams } from "../files/folder";
+import { displayName } from "../files/paths";
 import { formatExactTime, formatDateTime, formatSize } from "../format";
+import { findProject } from "../layout/projects";
+import { confirm } from "../components/confirm";
 import { Icon } from "../components/icon";
 import { attempt, showToast } from "../components/toasts";
 import { me } from "../session/session";
@@ -14,7 +17,7 @@ const texts = () => featureTexts().details.versions;
 
 export function Versions(props: { folder: FolderParams; entry: Entry; canWrite: boolean }) {
   const project = () => props.folder.project;
-  const [versions] = createResource(
+  const [versions, { refetch }] = createResource(
     () => ({ project: project(), path: props.entry.path, version: props.entry.version }),
     async ({ project, path }) => {
       const query = { path, limit: 100 };
@@ -39,6 +42,25 @@ export function Versions(props: { folder: FolderParams; entry: Entry; canWrite: 
         current && (() => restoreVersion(current.number)),
       );
     });
+
+  const canPurge = () =>
+    findProject(project())?.role === "owner" &&
+    versions.latest?.some((version) => version.until && !version.now_at);
+
+  function purge() {
+    const request = { params: { project: project() }, query: { path: props.entry.path } };
+    confirm({
+      title: texts().purgeTitle,
+      text: texts().purgeWarning(displayName(props.entry.name)),
+      confirmLabel: texts().purgeButton,
+      isDangerous: true,
+      run: async () => {
+        const { purged } = await api.delete("/api/projects/{project}/versions/all", request);
+        await refetch();
+        showToast(texts().purged(purged));
+      },
+    });
+  }
 
   return (
     <section class="stack">
@@ -66,6 +88,14 @@ export function Versions(props: { folder: FolderParams; entry: Entry; canWrite: 
             </li>
           )}
         </For>
+        <Show when={canPurge()}>
+          <li>
+            <button class="link row" onClick={purge}>
+              <Icon name="trash" />
+              {texts().purge}
+            </button>
+          </li>
+        </Show>
       </ul>
     </section>
   );

@@ -297,6 +297,7 @@ export const features: FeatureTexts = {
       "project-deleted": "hat ein Projekt gelöscht",
       "project-restored": "hat ein Projekt wiederhergestellt",
       "project-purged": "hat ein Projekt endgültig gelöscht",
+      "history-purged": "hat Dateien oder Versionen endgültig gelöscht",
       "project-transferred": "hat ein Projekt übernommen",
       "member-set": "hat ein Mitglied geändert",
       "member-removed": "hat ein Mitglied entfernt",
@@ -318,8 +319,6 @@ export const features: FeatureTexts = {
       healthy: "Alles in Ordnung",
       unhealthy: (n) => (n === 1 ? "Eine Sache braucht dich" : `${n} Dinge brauchen dich`),
       since: (time) => `Läuft seit ${time}`,
-      space: "Platz",
-      free: (used, free) => `${used} Dateien, mit gelöschten · ${free} frei`,
       check: "Auf Schäden prüfen",
       never: "Noch nicht geprüft. Eine Prüfung liest jedes gespeicherte Byte, die Arbeit geht dabei weiter.",
       checked: (time, bytes) => `Letzte Prüfung: ${time} · ${bytes} gelesen`,
@@ -335,6 +334,21 @@ export const features: FeatureTexts = {
       requests: "Anfragen",
       errors: "Gescheiterte Anfragen",
       used: "Größe aller Dateien",
+    },
+    space: {
+      title: "Platz",
+      stored: (used, free) => `${used} belegt · ${free} frei`,
+      unmeasured: (used, free) => `${used} Dateien, mit gelöschten · ${free} frei`,
+      current: "Aktuelle Dateien",
+      version: "Frühere Versionen",
+      deleted: "Gelöschte Dateien",
+      garbage: "Noch nicht aufgeräumt",
+      other: "Index, Vorschaubilder und Reserve",
+      measured: (time) => `Gemessen: ${time}. Gleiche Daten zählen einmal.`,
+      offloaded: (size) => ` ${size} davon liegen nur im Backup.`,
+      histories: "Dateien mit dem größten Verlauf",
+      historiesNote: "Frühere Versionen einer Datei kannst du in ihren Details löschen.",
+      versions: (n) => (n === 1 ? "1 frühere Version" : `${formatNumber(n)} frühere Versionen`),
     },
     auditLog: {
       title: "Wer was geändert hat",
@@ -555,6 +569,12 @@ export const features: FeatureTexts = {
       you: "Du",
       restore: (time) => `Version wiederherstellen: ${time}`,
       restored: (time) => `Version wiederhergestellt: ${time}`,
+      purge: "Frühere Versionen löschen",
+      purgeTitle: "Frühere Versionen endgültig löschen?",
+      purgeWarning: (name) =>
+        `Nur die aktuelle Version von ${name} bleibt erhalten. Das lässt sich nicht rückgängig machen.`,
+      purgeButton: "Endgültig löschen",
+      purged: (n) => (n === 1 ? "1 Version gelöscht" : `${formatNumber(n)} Versionen gelöscht`),
     },
   },
 
@@ -817,6 +837,17 @@ export const features: FeatureTexts = {
       what: "Ein Projekt hat eigene Dateien und eigene Mitglieder. Du kannst Leute dazu einladen.",
       name: "Name",
       create: "Projekt anlegen",
+    },
+    projectSettings: {
+      title: (project) => `Einstellungen für ${project}`,
+      days: "Verlauf in Tagen (leer für die Vorgabe des Servers)",
+      daysNote:
+        "So lange bleiben frühere Versionen und gelöschte Dateien erhalten. Eine Kürzung gilt nach 7 Tagen.",
+      pending: (day) => `Der ältere Verlauf wird gelöscht (${day}), wenn du die Kürzung nicht zurücknimmst.`,
+      peers: "Geräte der Mitglieder dürfen voneinander laden",
+      peersNote:
+        "Jedes Mitglied im selben Netz kann dann herausfinden, welche Dateien die anderen geöffnet haben, sowie die Namen und Adressen ihrer Geräte.",
+      save: "Speichern",
     },
     roles: { owner: "Besitzer", editor: "Kann bearbeiten", viewer: "Kann ansehen" },
   },
@@ -1106,6 +1137,7 @@ export const features: FeatureTexts = {
 
   sharing: {
     linkSettings: {
+      uploadLimit: "Grenze für Uploads",
       can: "Sie können",
       read: "Ansehen und laden",
       upload: "Dateien ablegen",

@@ -300,6 +300,7 @@ export const features = {
       "project-deleted": "deleted a project",
       "project-restored": "restored a project",
       "project-purged": "permanently deleted a project",
+      "history-purged": "permanently deleted files or versions",
       "project-transferred": "took over a project",
       "member-set": "changed a member",
       "member-removed": "removed a member",
@@ -321,8 +322,6 @@ export const features = {
       healthy: "All is well",
       unhealthy: (n: number) => (n === 1 ? "1 issue needs attention" : `${n} issues need attention`),
       since: (time: string) => `Running since ${time}`,
-      space: "Storage",
-      free: (used: string, free: string) => `${used} of files, including deleted files · ${free} free`,
       check: "Check for damage",
       never: "Not checked yet. A check reads all stored data in the background.",
       checked: (time: string, bytes: string) => `Last check: ${time} · ${bytes} read`,
@@ -337,6 +336,21 @@ export const features = {
       requests: "Requests",
       errors: "Failed requests",
       used: "Size of all files",
+    },
+    space: {
+      title: "Storage",
+      stored: (used: string, free: string) => `${used} used · ${free} free`,
+      unmeasured: (used: string, free: string) => `${used} of files, including deleted files · ${free} free`,
+      current: "Current files",
+      version: "Earlier versions",
+      deleted: "Deleted files",
+      garbage: "Not yet cleaned up",
+      other: "Index, thumbnails and reserve",
+      measured: (time: string) => `Measured: ${time}. Identical data counts once.`,
+      offloaded: (size: string) => ` ${size} of this is only in the backup.`,
+      histories: "Files with the largest history",
+      historiesNote: "You can delete a file’s earlier versions in its details.",
+      versions: (n: number) => (n === 1 ? "1 earlier version" : `${formatNumber(n)} earlier versions`),
     },
     auditLog: {
       title: "Who changed what",
@@ -559,6 +573,11 @@ export const features = {
       you: "You",
       restore: (time: string) => `Restore the version from ${time}`,
       restored: (time: string) => `Restored the version from ${time}`,
+      purge: "Delete earlier versions",
+      purgeTitle: "Delete earlier versions forever?",
+      purgeWarning: (name: string) => `Only the current version of ${name} is kept. This cannot be undone.`,
+      purgeButton: "Delete forever",
+      purged: (n: number) => (n === 1 ? "Deleted 1 version" : `Deleted ${formatNumber(n)} versions`),
     },
   },
 
@@ -821,6 +840,17 @@ export const features = {
       what: "A project has its own files and members. You can invite people to it.",
       name: "Name",
       create: "Create project",
+    },
+    projectSettings: {
+      title: (project: string) => `Settings for ${project}`,
+      days: "Days of history (blank for the server’s default)",
+      daysNote:
+        "Earlier versions and deleted files are kept this long. A reduction takes effect after 7 days.",
+      pending: (day: string) => `Older history will be deleted ${day}, unless you undo the reduction.`,
+      peers: "Let members’ devices download from each other",
+      peersNote:
+        "Any member on the same network can then find out which files the others have opened, and the names and addresses of their devices.",
+      save: "Save",
     },
     roles: { owner: "Owner", editor: "Can edit", viewer: "Can view" },
   },
@@ -1107,6 +1137,7 @@ export const features = {
 
   sharing: {
     linkSettings: {
+      uploadLimit: "Upload limit",
       can: "They can",
       read: "View and download",
       upload: "Add files",

@@ -4,11 +4,13 @@ import { For, Show, createResource, createSignal } from "solid-js";
 import { api } from "../api/client";
 import type { Member, Project, Role } from "../api/types";
 import { loadProjects } from "../layout/projects";
+import { openDialog } from "../components/dialog";
 import { Icon } from "../components/icon";
 import { Select } from "../components/select";
 import { me } from "../session/session";
 import { featureTexts } from "../i18n";
 import { Avatar } from "./avatar";
+import { ProjectSettings } from "./project-settings";
 import { roleName, roleOptions } from "./roles";
 
 const texts = () => featureTexts().people.members;
@@ -62,6 +64,17 @@ export function Members(props: { project: Project; onInvite: () => void }) {
             <button class="link row" onClick={() => props.onInvite()}>
               <Icon name="add" />
               {texts().invite(props.project.name)}
+            </button>
+          </li>
+          <li>
+            <button
+              class="link row"
+              onClick={() =>
+                openDialog((close) => <ProjectSettings project={props.project} onClose={close} />)
+              }
+            >
+              <Icon name="settings" />
+              {featureTexts().people.projectSettings.title(props.project.name)}
             </button>
           </li>
         </Show>

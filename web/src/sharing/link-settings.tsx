@@ -2,7 +2,7 @@
 
 import { Show, createSignal } from "solid-js";
 import type { Link } from "../api/types";
-import { formatFutureDate } from "../format";
+import { formatFutureDate, formatSize } from "../format";
 import { copyToClipboard } from "../components/clipboard";
 import { Icon } from "../components/icon";
 import { Select } from "../components/select";
@@ -13,6 +13,7 @@ import { generatePassphrase } from "./passphrase";
 const texts = () => featureTexts().sharing.linkSettings;
 
 const EXPIRY_DAYS = [1, 7, 30, 365];
+const UPLOAD_LIMITS_BYTES = [1e8, 1e9, 1e10, 1e11, 1e12];
 
 interface SettingsProps {
   link: Link;
@@ -38,6 +39,14 @@ export function LinkSettings(props: SettingsProps) {
     ),
     ["never", texts().never],
   ];
+  /** The current limit is always one of the options, and replaces an option that looks the same. */
+  const uploadOptions = () => {
+    const current = props.link.upload_bytes!;
+    const others = UPLOAD_LIMITS_BYTES.filter((bytes) => formatSize(bytes) !== formatSize(current));
+    return [...others, current]
+      .sort((a, b) => a - b)
+      .map((bytes) => [String(bytes), formatSize(bytes)] as const);
+  };
 
   return (
     <>
@@ -50,6 +59,18 @@ export function LinkSettings(props: SettingsProps) {
             value={props.link.kind}
             options={kinds()}
             onChange={(kind) => change({ kind })}
+          />
+        </li>
+      </Show>
+      <Show when={props.link.upload_bytes}>
+        <li>
+          <Icon name="upload" />
+          <span class="grow">{texts().uploadLimit}</span>
+          <Select
+            label={texts().uploadLimit}
+            value={String(props.link.upload_bytes)}
+            options={uploadOptions()}
+            onChange={(bytes) => change({ upload_bytes: Number(bytes) })}
           />
         </li>
       </Show>

@@ -11,6 +11,7 @@ export interface LinkChange {
   kind?: LinkKind;
   expires?: string | null;
   password?: string | null;
+  upload_bytes?: number;
 }
 
 const DAY_MS = 24 * 3600 * 1000;
