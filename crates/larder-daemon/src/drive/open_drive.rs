@@ -142,7 +142,7 @@ impl OpenDrive {
                     fetch: settings.fetching,
                     policy: settings.conflicts,
                     fetch_pinned: settings.fetch_pinned,
-                    inheriting_data: settings.inherits_settings.then(|| data.clone()),
+                    inheriting_data: settings.inherits_settings.then(|| settings.data.clone()),
                 };
                 let (drive, sync) = RemoteSession::open(&project_url, deps, mirror_settings)?;
                 if let (Some(fetcher), Some(names)) = (drive.fetcher(), &settings.indexers) {
