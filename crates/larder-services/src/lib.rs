@@ -170,8 +170,8 @@ impl SharedDeps {
         let callers = Callers::new(&deps, &records);
         let hosts = HostDevices::new(&deps, &records);
         let drives = Drives::new(&deps, &records, &hosts);
-        let past_views = access::PastViews::new(deps.clock.clone(), settings.time_zone.clone());
-        let access = Access::new(&records, &callers, &drives, past_views);
+        let recent_views = access::RecentViews::new(deps.clock.clone(), settings.time_zone.clone());
+        let access = Access::new(&records, &callers, &drives, recent_views);
         let ServicesDeps { home, clock, random, .. } = deps;
         Ok(Self { records, home, clock, random, secrets_key, callers, hosts, drives, access })
     }

@@ -36,7 +36,7 @@ impl Services {
     /// `Corrupt` if projects are due to be purged but the log has lost records; otherwise the first store
     /// error. The remaining steps run even after an error.
     pub fn sweep(&self) -> Result<()> {
-        self.access.past_views.close_idle();
+        self.access.recent_views.close_idle();
         first_error([
             self.remove_expired_records().map(drop),
             self.tokens.remove_expired(),

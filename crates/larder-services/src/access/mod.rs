@@ -3,10 +3,10 @@
 //!
 //! See `docs/design/users.md` and `docs/decisions/0175-admins-see-projects-not-files.md`.
 
-mod past_views;
+mod recent_views;
 mod visible_projects;
 
-pub(crate) use past_views::PastViews;
+pub(crate) use recent_views::RecentViews;
 pub(crate) use visible_projects::PROJECT_ID_CHARS;
 pub use visible_projects::VisibleProject;
 
@@ -130,7 +130,7 @@ pub struct Access {
     drives: Arc<Drives>,
     /// Each user's projects, by user name.
     own_projects: Cache<String, OwnProjects>,
-    pub(crate) past_views: PastViews,
+    pub(crate) recent_views: RecentViews,
 }
 
 impl Access {
@@ -138,14 +138,14 @@ impl Access {
         records: &Records,
         callers: &Arc<Callers>,
         drives: &Arc<Drives>,
-        past_views: PastViews,
+        recent_views: RecentViews,
     ) -> Arc<Self> {
         Arc::new(Self {
             records: records.clone(),
             callers: callers.clone(),
             drives: drives.clone(),
             own_projects: Cache::default(),
-            past_views,
+            recent_views,
         })
     }
 
@@ -207,7 +207,7 @@ impl Access {
         let (resolved, time) = self.resolve_and_authorize(caller, project, action, Self::resolve)?;
         let drive = self.drives.open(resolved.number)?;
         let Some(time) = time else { return Ok(project_handle(caller, resolved, drive)) };
-        let view = self.past_views.open(&caller.user, &drive, time)?;
+        let view = self.recent_views.open(&caller.user, &drive, time)?;
         Ok(ProjectHandle { role: Role::Viewer, ..project_handle(caller, resolved, view) })
     }
 

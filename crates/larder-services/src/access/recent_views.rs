@@ -18,7 +18,7 @@ const MAX_VIEWS_PER_USER: usize = 16;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The views of the past that are kept open for users.
-pub(crate) struct PastViews {
+pub(crate) struct RecentViews {
     clock: Clock,
     zone: TimeZone,
     /// Each user's views, least recently used first.
@@ -31,7 +31,7 @@ struct OpenView {
     used_at: Duration,
 }
 
-impl PastViews {
+impl RecentViews {
     pub(crate) fn new(clock: Clock, zone: TimeZone) -> Self {
         Self { clock, zone, by_user: Mutex::default() }
     }
