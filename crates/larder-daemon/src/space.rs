@@ -117,7 +117,7 @@ mod tests {
         let meter = SpaceMeter::default();
         let endless = || loop {
             larder_core::stop::check()?;
-            std::thread::sleep(Duration::from_millis(1));
+            std::thread::yield_now();
         };
         assert!(meter.report(1, false, endless).expect("the thread starts").is_none());
         assert!(meter.report(2, false, || Ok(SpaceReport::default())).expect("nothing starts").is_none());

@@ -96,7 +96,7 @@ fn admin_addresses_projects_by_name_like_members() {
         |arguments: &[&str]| run_json(&mut env.command(&[arguments, &["--json", "--server", &url]].concat()));
     run_local(&["user", "add", "ann"]);
     run_local(&["project", "add", "letters", "--owner", "ann", "--keep-days", "5"]);
-    let changed = run_remote(&["project", "change", "letters", "--keep-days", "home"]);
+    let changed = run_remote(&["project", "change", "letters", "--keep-days", "default"]);
     assert_eq!(changed["history_days"], Value::Null);
     let audit_args = ["admin", "audit", "--project", "letters"];
     assert_eq!(run_local(&audit_args), run_remote(&audit_args));

@@ -9,7 +9,6 @@ use clap::{Args, Subcommand};
 use larder_core::{Error, Result};
 use larder_daemon::time::to_local;
 use larder_rest_proto::{DeletedProject, NewOwner, NewProject, Project, ProjectChange};
-use larder_services::HOME;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
@@ -155,8 +154,7 @@ impl ProjectArgs {
 /// # Errors
 /// `Invalid` for anything else.
 fn parse_retention(text: &str) -> Result<Option<u32>> {
-    // `home` is the former spelling.
-    if text == "default" || text == HOME {
+    if text == "default" {
         return Ok(None);
     }
     text.parse()
