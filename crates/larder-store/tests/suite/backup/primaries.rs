@@ -58,6 +58,13 @@ impl Drop for ReleaseOnDrop<'_> {
     }
 }
 
+/// Stores a file. Returns false if the store rejects it because its backup has changes that it lacks.
+fn write_unless_stale(store: &Arc<LogStore>, name: u64, seed: u64) -> bool {
+    let Err(error) = try_write(store, name, seed) else { return true };
+    assert!(error.message().contains("older than its backup"), "{error}");
+    false
+}
+
 /// Opens the drive, restoring it first if the machine does not have it, and replaces most files twice. Adds
 /// each version of the drive to `history`. Continues after errors, as a server does.
 fn run_primary(machine: &Machine, history: &Mutex<Vec<Files>>, mut random: Random) -> Result<Arc<LogStore>> {
@@ -66,7 +73,10 @@ fn run_primary(machine: &Machine, history: &Mutex<Vec<Files>>, mut random: Rando
     let mut files = list_files(&store)?;
     for _ in 0..2 {
         for _ in 0..5 {
-            write_random_files(&store, &mut files, 1, &mut random);
+            let (name, seed) = random_file(&mut random);
+            if write_unless_stale(&store, name, seed) {
+                files.insert(name, seed);
+            }
             history.lock().push(files.clone());
         }
         let outcomes = [
@@ -135,8 +145,9 @@ fn run_competing_primaries(random: &mut Random) {
     for (machine, store) in machines.iter().zip(&stores) {
         machine.objects.set_faults(0, Faults::default());
         let Ok(store) = store else { continue };
-        fill(store, 100..101);
+        let is_written = write_unless_stale(store, 100, 100);
         if backup(store).flush().is_ok() && backup(store).status().role == BackupRole::Primary {
+            assert!(is_written, "the primary rejects changes");
             primaries += 1;
             assert_intact(store, &first.backed_up_files());
         }
