@@ -167,6 +167,10 @@ fn a_device_uses_the_servers_history_unless_it_is_offline() {
         let mut command = device.env.command(&["versions", "--purge", &doc]);
         process::start(&mut command).feed(PASSWORD.as_bytes()).finish(60)
     };
+    device.env.run(&["pause", "--up"], 60).ok();
+    device.write("unsent", b"this could have been a rename");
+    assert_ne!(purge().code(), 0, "the server may know a different file by this path");
+    device.env.run(&["resume", "--up"], 60).ok();
     assert_eq!(purge().ok().stdout, "Permanently removed 3 earlier versions\n");
     assert_eq!(count(&["versions", &doc]), Some(1));
 

@@ -295,6 +295,10 @@ impl PathHistory {
         };
         if let Err(error) = client::send_to_running(store, &ControlRequest::Push { wait_ms: UPLOAD_WAIT_MS })
         {
+            // Until the changes are uploaded, the path may name a different file on the server.
+            if source == Source::ServerOnly {
+                return Err(error.with_hint("wait for the upload, and try again"));
+            }
             if source == Source::InSync {
                 return Err(error.with_hint("wait for the upload, choose a time with --at, or add --local"));
             }
