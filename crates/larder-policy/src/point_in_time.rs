@@ -59,6 +59,8 @@ fn parse_recent(text: &str, now: Timestamp, zone: &TimeZone) -> Option<Timestamp
     let (date, time) = match text.trim() {
         "today" => (today, Time::midnight()),
         "yesterday" => (yesterday, Time::midnight()),
+        // The parser would take a year such as 2025 for 20:25.
+        text if !text.contains(':') => return None,
         text => {
             let time: Time = text.parse().ok()?;
             (if time <= now.time() { today } else { yesterday }, time)
@@ -91,7 +93,7 @@ mod tests {
     fn only_a_valid_time_is_split_off_a_project_name() {
         assert_eq!(split_project("home@2026-12-20T18:00"), Some(("home", "2026-12-20T18:00")));
         assert_eq!(split_project("anna@work@yesterday"), Some(("anna@work", "yesterday")));
-        for name in ["home", "home@", "@yesterday", "anna@work"] {
+        for name in ["home", "home@", "@yesterday", "anna@work", "taxes@2025", "team@10"] {
             assert_eq!(split_project(name), None, "{name}");
         }
     }

@@ -44,7 +44,9 @@ impl RecentViews {
         if point_in_time::duration_ns(time).is_some() {
             // A listing and the download that follows it would not agree.
             let message = format!("{time} ago is a different time in every request");
-            return Err(Error::invalid(message).with_hint("use a fixed time, such as 14:00 or yesterday"));
+            return Err(
+                Error::invalid(message).with_hint("use a date, such as 2026-11-20T18:00 or yesterday")
+            );
         }
         let drive = present.at(point_in_time::parse(time, self.clock.now(), &self.zone)?)?;
         let mut by_user = self.by_user.lock();
