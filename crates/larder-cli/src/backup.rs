@@ -218,7 +218,7 @@ pub fn size_and_cost(backup: &BackupResponse) -> String {
     let stored = size(backup.current_bytes + backup.kept_bytes);
     match backup.storage_usd.zip(backup.requests_usd) {
         Some((storage, requests)) => {
-            format!("{stored} in the bucket, up to ${:.2} a month", storage + requests)
+            format!("{stored} in the bucket, about ${:.2} a month plus downloads", storage + requests)
         }
         None => format!("{stored} in {}", backup.url),
     }

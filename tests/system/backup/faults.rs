@@ -190,7 +190,7 @@ pub(super) fn lost_objects_are_reported_and_do_not_trap_the_drive() {
     let read = server.client().send("GET", "/dav/home/film", &[], b"");
     assert!(!read.is_ok_and(|response| response.body == film));
     assert!(warnings(&mut server.client()).contains(&"backup_damaged".into()));
-    for command in [&["backup", "status"][..], &["doctor"], &["backup", "verify", "--quick"]] {
+    for command in [&["status"][..], &["backup", "status"], &["doctor"], &["backup", "verify", "--quick"]] {
         let output = home.run(command, TIMEOUT_SECS);
         assert!(output.code() == 1 && output.stdout.contains("damaged"), "{output}");
     }

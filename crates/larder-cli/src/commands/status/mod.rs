@@ -13,6 +13,7 @@ use crate::target::absolute;
 use crate::{escape, output, progress, screen, target};
 use clap::Args;
 use larder_core::{Error, Result};
+use larder_daemon::backup::status::BackupResponse;
 use larder_daemon::config::StoreSettings;
 use larder_daemon::config::paths::{self, SERVICE_DATA};
 use larder_daemon::control::client;
@@ -47,8 +48,8 @@ pub struct StatusArgs {
 }
 
 impl StatusArgs {
-    /// Prints the status, once or every second. Exits with status 1 if there is a dead mount, except with
-    /// `--line`, because status bars hide failing commands.
+    /// Prints the status, once or every second. Exits with status 1 for a dead mount or a damaged
+    /// backup, except with `--line`, because status bars hide failing commands.
     ///
     /// # Errors
     /// `Unavailable` with `--watch` or `--line` if no process has the drive open; errors from the request.
@@ -77,7 +78,7 @@ impl StatusArgs {
         let mut separator = "";
         target::for_each_drive(stores, |store| {
             let status = FormattedStatus::request(context, &store, &request)?;
-            is_healthy &= !status.has_dead_mount;
+            is_healthy &= status.is_healthy;
             output::print(std::mem::replace(&mut separator, if context.options.json { "" } else { "\n" }));
             output::print(&status.text);
             Ok(())
@@ -107,8 +108,8 @@ impl StatusArgs {
 /// The formatted status of a drive or path.
 struct FormattedStatus {
     text: String,
-    /// The drive has a mount whose process died.
-    has_dead_mount: bool,
+    /// False if the drive has a damaged backup, or a mount whose process died.
+    is_healthy: bool,
 }
 
 impl FormattedStatus {
@@ -132,7 +133,8 @@ impl FormattedStatus {
             ]
             .concat()
         };
-        Ok(Self { text, has_dead_mount: !dead.is_empty() })
+        let backup: Option<BackupResponse> = client::decode(&response["backup"])?;
+        Ok(Self { text, is_healthy: dead.is_empty() && !backup.is_some_and(|backup| backup.is_damaged()) })
     }
 }
 
