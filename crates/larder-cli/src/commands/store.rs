@@ -140,11 +140,17 @@ fn format_scrub(response: &ScrubResponse, verbose: bool) -> String {
         format!("no damage found, but {} could not be read", count(response.unreadable_chunks, "chunk"))
     } else if response.damaged_chunks > 0 {
         format!("all files are intact: the {} damaged chunks are not in use", response.damaged_chunks)
+    } else if response.offloaded_bytes > 0 {
+        "all data on this disk is intact".to_owned()
     } else {
         "all files are intact".to_owned()
     };
     fields.add("Result", result);
     fields.add("Checked", size(response.checked_bytes));
+    if response.offloaded_bytes > 0 {
+        let offloaded = size(response.offloaded_bytes);
+        fields.add("Skipped", format!("{offloaded} of offloaded data, which `larder backup verify` checks"));
+    }
     if response.healed_chunks > 0 {
         let healed = count(response.healed_chunks as u64, "damaged chunk");
         fields.add("Healed", format!("{healed}, from device caches"));

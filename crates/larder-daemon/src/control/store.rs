@@ -47,6 +47,8 @@ pub struct ScrubResponse {
     pub chunks: u64,
     /// Bytes that were read.
     pub checked_bytes: u64,
+    /// Bytes that were skipped, because they are only in the backup.
+    pub offloaded_bytes: u64,
     /// Number of damaged chunks that were replaced with copies from devices.
     pub healed_chunks: usize,
     /// Number of damaged chunks.
@@ -144,6 +146,7 @@ impl ScrubResponse {
         Self {
             chunks: stats.chunks,
             checked_bytes: stats.bytes,
+            offloaded_bytes: stats.offloaded_bytes,
             healed_chunks,
             damaged_chunks,
             unreadable_chunks: stats.unreadable,

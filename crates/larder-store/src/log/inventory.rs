@@ -23,13 +23,8 @@ pub struct Inventory {
 
 impl Inventory {
     /// Reads the whole index once, in key order, which is much faster than looking up each chunk.
-    pub(crate) fn read(engine: &Engine, has_offloaded: bool) -> Result<Self> {
-        let mut inventory = Self { log_bytes: engine.log_bytes()?, ..Self::default() };
-        if has_offloaded {
-            let segments = engine.segments.numbers().into_iter();
-            let local_bytes = segments.map(|number| engine.segments.occupied_bytes(number)).sum();
-            inventory.offloaded_bytes = inventory.log_bytes.saturating_sub(local_bytes);
-        }
+    pub(crate) fn read(engine: &Engine, offloaded_bytes: u64) -> Result<Self> {
+        let mut inventory = Self { log_bytes: engine.log_bytes()?, offloaded_bytes, ..Self::default() };
         inventory.disk_bytes = disk_usage(engine.disk.root())?;
         engine.for_each_slot(&[], |key, value| {
             match Slot::decode(&value)? {

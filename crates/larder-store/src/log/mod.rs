@@ -329,7 +329,8 @@ impl LogStore {
     /// # Errors
     /// Index errors. Disk read errors are counted as damage instead.
     pub fn scrub(&self, throttle: Throttle<'_>) -> Result<ScrubStats> {
-        scrub::scrub(&mut Maintenance::begin(&self.engine), throttle)
+        let stats = scrub::scrub(&mut Maintenance::begin(&self.engine), throttle)?;
+        Ok(ScrubStats { offloaded_bytes: self.offloaded_bytes()?, ..stats })
     }
 
     /// Builds a new index from the log, with the same content as the old one. Reads and writes continue
@@ -373,7 +374,17 @@ impl LogStore {
     /// Returns the size of each chunk and of the data directory. Reads the whole index, and needs 16 bytes of
     /// memory per chunk.
     pub fn inventory(&self) -> Result<Inventory> {
-        Inventory::read(&self.engine, self.has_offloaded())
+        Inventory::read(&self.engine, self.offloaded_bytes()?)
+    }
+
+    /// Returns how many bytes of the log are only in the backup.
+    fn offloaded_bytes(&self) -> Result<u64> {
+        if !self.has_offloaded() {
+            return Ok(0);
+        }
+        let segments = &self.engine.segments;
+        let local_bytes = segments.numbers().into_iter().map(|number| segments.occupied_bytes(number)).sum();
+        Ok(self.engine.log_bytes()?.saturating_sub(local_bytes))
     }
 
     /// Returns a hash of the index content. Stores with equal content have equal hashes, regardless of the

@@ -76,6 +76,8 @@ pub struct ScrubStats {
     pub chunks: u64,
     /// Number of bytes read.
     pub bytes: u64,
+    /// Number of bytes skipped, because they are only in the backup.
+    pub offloaded_bytes: u64,
     /// Chunks that are damaged or unreadable, including those found by earlier scrubs. A chunk is repaired by
     /// putting it again, or by a later scrub that can read it.
     pub damaged: Vec<ChunkId>,

@@ -126,6 +126,7 @@ fn scrub_skips_offloaded_chunks() {
     machine.objects.set_unreachable(true);
     let scrubbed = store.scrub(&mut |_| ()).expect("the store is scrubbed");
     assert_eq!((scrubbed.damaged.len(), scrubbed.unreadable), (0, 0));
+    assert!(scrubbed.offloaded_bytes > scrubbed.bytes, "{scrubbed:?}");
     assert_eq!(store.get(&id(3)).expect_err("the chunk is offloaded").kind(), ErrorKind::Unavailable);
     assert_eq!(store.try_get(&id(3)), None);
     assert!(store.get(&id(0)).expect("short chunks stay") == body(0));
