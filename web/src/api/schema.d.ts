@@ -3443,25 +3443,22 @@ export interface components {
             /** @description The value for the `Larder-Room` header: 64 hexadecimal digits. */
             token: string;
         };
+        /** @description A file whose old versions take at least 1 MiB. */
         LargeHistory: {
+            /**
+             * Format: u-int64
+             * @description The bytes that they take in addition to the current files.
+             */
             bytes: number;
+            /** @description The path in the project. */
             path: string;
+            /** @description The name of the project. */
             project: string;
+            /**
+             * Format: u-int64
+             * @description The number of old versions.
+             */
             versions: number;
-        };
-        PurgedVersions: {
-            kept: number;
-            purged: number;
-        };
-        SpaceUsage: {
-            current_bytes: number;
-            deleted_bytes: number;
-            garbage_bytes: number;
-            offloaded_bytes: number;
-            other_bytes: number;
-            version_bytes: number;
-            largest_histories: components["schemas"]["LargeHistory"][];
-            measured_at: string;
         };
         /** @description The result of a scrub. */
         LastScrub: {
@@ -4122,7 +4119,7 @@ export interface components {
         Project: {
             /**
              * Format: u-int32
-             * @description How many days of history are kept. Null means the same as for `home`.
+             * @description How many days of history are kept. Null means the server's default.
              */
             history_days?: number | null;
             /**
@@ -4171,7 +4168,7 @@ export interface components {
         ProjectChange: {
             /**
              * Format: u-int32
-             * @description How many days of history to keep. Null means the same as for `home`. A lower value takes effect after
+             * @description How many days of history to keep. Null means the server's default. A lower value takes effect after
              *     7 days.
              */
             history_days?: number | null;
@@ -4261,6 +4258,20 @@ export interface components {
              * @description The version to pass as `if_version`.
              */
             version: number;
+        };
+        /** @description The result of permanently deleting the earlier versions of a file. */
+        PurgedVersions: {
+            /**
+             * Format: u-int64
+             * @description The number of listed versions that remain, because they belong to other files that had this path and
+             *     were deleted or moved.
+             */
+            kept: number;
+            /**
+             * Format: u-int64
+             * @description The number of versions that were deleted.
+             */
+            purged: number;
         };
         /** @description The state of an upload after a chunk has been stored. */
         ReceivedChunk: components["schemas"]["UploadProgress"] & {
@@ -5016,6 +5027,52 @@ export interface components {
              * @description The total size of the files that visitors can upload in bytes.
              */
             upload_bytes?: number | null;
+        };
+        /**
+         * @description A server's disk usage after deduplication and compression. Shared data counts once, in the first of the
+         *     five categories that needs it. Together they equal the size of the data directory plus `offloaded_bytes`.
+         */
+        SpaceUsage: {
+            /**
+             * Format: u-int64
+             * @description The current files.
+             */
+            current_bytes: number;
+            /**
+             * Format: u-int64
+             * @description Deleted files and projects that can still be restored, with their old versions.
+             */
+            deleted_bytes: number;
+            /**
+             * Format: u-int64
+             * @description Data that is no longer needed, and that garbage collection has not freed yet.
+             */
+            garbage_bytes: number;
+            /**
+             * @description Up to 10 files whose old versions take the most space, largest first. Only includes the caller's own
+             *     projects.
+             */
+            largest_histories: components["schemas"]["LargeHistory"][];
+            /**
+             * Format: date-time
+             * @description When the usage was measured. On a large drive, this can be some time ago.
+             */
+            measured_at: string;
+            /**
+             * Format: u-int64
+             * @description How much of the total is only in the backup.
+             */
+            offloaded_bytes: number;
+            /**
+             * Format: u-int64
+             * @description Metadata, the index, thumbnails, unfinished uploads and reserved space.
+             */
+            other_bytes: number;
+            /**
+             * Format: u-int64
+             * @description The old versions of current files.
+             */
+            version_bytes: number;
         };
         /** @description The rate limits for a time window in the week. */
         SpeedWindow: {

@@ -55,9 +55,9 @@ export function Versions(props: { folder: FolderParams; entry: Entry; canWrite: 
       confirmLabel: texts().purgeButton,
       isDangerous: true,
       run: async () => {
-        const { purged } = await api.delete("/api/projects/{project}/versions/all", request);
+        const { purged, kept } = await api.delete("/api/projects/{project}/versions/all", request);
         await refetch();
-        showToast(texts().purged(purged));
+        showToast(texts().purged(purged) + (kept > 0 ? texts().kept(kept) : ""));
       },
     });
   }

@@ -572,9 +572,11 @@ export const features: FeatureTexts = {
       purge: "Frühere Versionen löschen",
       purgeTitle: "Frühere Versionen endgültig löschen?",
       purgeWarning: (name) =>
-        `Nur die aktuelle Version von ${name} bleibt erhalten. Das lässt sich nicht rückgängig machen.`,
+        `Die früheren Versionen von ${name} werden gelöscht. Das lässt sich nicht rückgängig machen.`,
       purgeButton: "Endgültig löschen",
       purged: (n) => (n === 1 ? "1 Version gelöscht" : `${formatNumber(n)} Versionen gelöscht`),
+      kept: (n) =>
+        `. Behalten: ${formatNumber(n)} von anderen Dateien, die so hießen. Siehe Gelöschte Dateien.`,
     },
   },
 

@@ -575,9 +575,11 @@ export const features = {
       restored: (time: string) => `Restored the version from ${time}`,
       purge: "Delete earlier versions",
       purgeTitle: "Delete earlier versions forever?",
-      purgeWarning: (name: string) => `Only the current version of ${name} is kept. This cannot be undone.`,
+      purgeWarning: (name: string) => `This deletes the earlier versions of ${name}. It cannot be undone.`,
       purgeButton: "Delete forever",
       purged: (n: number) => (n === 1 ? "Deleted 1 version" : `Deleted ${formatNumber(n)} versions`),
+      kept: (n: number) =>
+        `. Kept ${formatNumber(n)} from other files that had this name. Look for them in Deleted files.`,
     },
   },
 

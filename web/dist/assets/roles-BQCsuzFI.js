@@ -1,1 +1,0 @@
-import{Ft as e}from"./index-KXDqTNL2.js";var t=()=>e().people.roles;function n(e){return t()[e]}function r(){return[`editor`,`viewer`,`owner`].map(e=>[e,n(e)])}export{r as n,n as t};
