@@ -154,13 +154,17 @@ struct Trusted {
 
 impl Trusted {
     fn new(pinned: Vec<TrustAnchor>) -> Result<Self> {
+        let system = if pinned.is_empty() { system_certificates() } else { Vec::new() };
+        Self::with_system(pinned, system)
+    }
+
+    fn with_system(pinned: Vec<TrustAnchor>, system: Vec<CertificateDer<'static>>) -> Result<Self> {
         let mut roots = RootCertStore::empty();
         for certificate in &pinned {
             if let TrustAnchor::Certificate(der) = certificate {
                 roots.add(CertificateDer::from(der.clone())).map_err(|e| invalid_certificate(&e))?;
             }
         }
-        let system = if pinned.is_empty() { system_certificates() } else { Vec::new() };
         roots.add_parsable_certificates(system.iter().cloned());
         if roots.is_empty() {
             return Ok(Self { pinned, system, webpki: None });
@@ -309,5 +313,38 @@ impl ServerCertVerifier for Verifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, date_time_ymd};
+    use std::time::Duration;
+
+    /// Returns a certificate for `box.example` that is marked as a CA, like one from `openssl req -x509`.
+    fn self_signed_ca(expiry_year: i32) -> CertificateDer<'static> {
+        let mut params = CertificateParams::new(["box.example".to_owned()]).expect("the name is valid");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.not_after = date_time_ymd(expiry_year, 1, 1);
+        let key = KeyPair::generate().expect("a key is generated");
+        params.self_signed(&key).expect("the certificate is signed").der().clone()
+    }
+
+    #[test]
+    fn a_self_signed_ca_certificate_must_be_trusted_current_and_for_the_host() {
+        let [own, untrusted, expired] = [2040, 2040, 2020].map(self_signed_ca);
+        let trusted = Trusted::with_system(Vec::new(), vec![own.clone(), expired.clone()]);
+        let verifier = Verifier::trusting(trusted.expect("the certificates are valid"));
+        let in_2027 = UnixTime::since_unix_epoch(Duration::from_secs(1_800_000_000));
+        let rejection = |presented, host| {
+            let name = ServerName::try_from(host).expect("the name is valid");
+            let error = verifier.verify_server_cert(presented, &[], &name, &[], in_2027).err()?;
+            Some(UntrustedCertificate::from_transport_error(&error).expect("there is a reason").reason)
+        };
+        assert_eq!(rejection(&own, "box.example"), None);
+        assert_eq!(rejection(&own, "other.example"), Some(WRONG_NAME));
+        assert_eq!(rejection(&untrusted, "box.example"), Some(UNKNOWN_ISSUER));
+        assert_eq!(rejection(&expired, "box.example"), Some("it has expired"));
     }
 }
