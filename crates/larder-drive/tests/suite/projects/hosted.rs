@@ -1,9 +1,12 @@
 //! Tests device-hosted content in a server's drive.
 
 use super::{ROOT, SECOND, Server, name, read};
-use larder_core::{ChunkId, Error, KeepHosted, ManifestRoot, NodeId, ProjectNumber, Result, Stop, Timestamp};
+use larder_core::{
+    ChunkId, DrivePath, Error, ErrorKind, KeepHosted, ManifestRoot, NodeId, ProjectNumber, Result, Stop,
+    Timestamp,
+};
 use larder_device_proto::{Cancel, ChunkCallback};
-use larder_drive::{ChunkSource, CommitEvent, CopyDepth, WriteTarget};
+use larder_drive::{ChunkSource, CommitEvent, CopyDepth, RestorePoint, WriteTarget};
 use larder_store::catalog::{HostDevice, HostedContent, RawTable};
 use larder_store::{Durability, Op, ProjectStore};
 use larder_testkit::{Random, million};
@@ -51,6 +54,36 @@ fn only_published_files_have_host_names() {
         |id| home.host_names(&home.node(id).expect("the node exists")).expect("the record is readable");
     assert_eq!(names(video), ["Anna's laptop", "Anna's phone"]);
     assert!(names(letter).is_empty());
+}
+
+#[test]
+fn an_old_version_of_a_published_file_is_restored_only_if_the_server_has_it() {
+    let server = Server::new();
+    let home = &server.home;
+    let publish = |bytes: &[u8]| {
+        server.clock.advance(SECOND);
+        let id = server.put(home, (ROOT, "film"), bytes).expect("the content is stored");
+        mark_hosted(&server, id, &["laptop"]);
+        home.node(id).expect("the node exists").manifest_root().expect("the node is a file").extents[0].id
+    };
+    let [first, _, _] = ["first", "second", "third"].map(|text| publish(text.as_bytes()));
+    // Only the device had the first version, and it has overwritten it.
+    server.chunks.sweep(|id| *id != first);
+    let [film, copy] = ["/film", "/copy"].map(|path| DrivePath::parse(path).expect("the path is valid"));
+    let restore = |number, to| {
+        server.clock.advance(SECOND);
+        home.history().restore(&server.actor, &film, RestorePoint::Version(number), to)
+    };
+    for to in [None, Some(&copy)] {
+        let error = restore(1, to).expect_err("nobody has the content");
+        assert_eq!(error.kind(), ErrorKind::Invalid);
+        assert!(error.to_string().contains("only on the device that published it"), "{error}");
+    }
+    assert_eq!(read(home, "/film"), b"third");
+    assert!(home.resolve(&copy).is_err());
+
+    restore(2, None).expect("the server has the content");
+    assert_eq!(read(home, "/film"), b"second");
 }
 
 #[test]
