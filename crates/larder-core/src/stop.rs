@@ -5,10 +5,12 @@
 //! commits are atomic. Work outside [`Stop::scope`], such as work on a mount's threads, is never canceled.
 //!
 //! Use [`finish`] for work that a client's retry would otherwise restart from scratch.
+//!
+//! The flag also carries the work's progress, which the work reports with [`start_phase`] and [`step`].
 
 use crate::{Error, ErrorKind, Result};
 use std::cell::RefCell;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -30,6 +32,17 @@ impl WorkContext {
     }
 }
 
+/// How far some work has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// The name of the current phase. `None` if the work has not started one.
+    pub phase: Option<&'static str>,
+    /// The number of calls to [`step`] since the start of the phase, or of the work if it has no phases.
+    pub done: u64,
+    /// The number of steps in the phase; 0 if unknown.
+    pub total: u64,
+}
+
 /// A cancellation flag. Clones share its state.
 #[derive(Clone, Default)]
 pub struct Stop(Arc<StopState>);
@@ -40,8 +53,7 @@ struct StopState {
     /// Held from checking the flag until the wait begins, so that a wakeup cannot be lost.
     pause_lock: Mutex<()>,
     wakeup: Condvar,
-    /// The number of calls to [`step`] so far.
-    steps: AtomicU64,
+    progress: Mutex<Progress>,
     /// Decides whether canceled work may continue inside [`finish`]. `None` means that it always may.
     may_finish: Option<Box<dyn Fn() -> bool + Send + Sync>>,
 }
@@ -78,9 +90,9 @@ impl Stop {
         self.0.is_set.load(Ordering::Acquire)
     }
 
-    /// Returns the progress of the work, as the number of calls to [`step`].
-    pub fn steps(&self) -> u64 {
-        self.0.steps.load(Ordering::Relaxed)
+    /// Returns the progress of the work.
+    pub fn progress(&self) -> Progress {
+        *self.0.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs `work` on this thread. Until it returns, [`check`] reads this flag.
@@ -133,12 +145,22 @@ pub fn check() -> Result<()> {
 /// # Errors
 /// Same as [`check`].
 pub fn step() -> Result<()> {
+    update_progress(|progress| progress.done += 1);
+    check()
+}
+
+/// Reports progress: this thread's work is starting the phase `name`, which takes `total` calls to [`step`], or
+/// an unknown number if `total` is 0.
+pub fn start_phase(name: &'static str, total: usize) {
+    update_progress(|progress| *progress = Progress { phase: Some(name), done: 0, total: total as u64 });
+}
+
+fn update_progress(update: impl FnOnce(&mut Progress)) {
     CURRENT.with_borrow(|current| {
         if let Some(work) = current {
-            work.stop.0.steps.fetch_add(1, Ordering::Relaxed);
+            update(&mut work.stop.0.progress.lock().unwrap_or_else(PoisonError::into_inner));
         }
     });
-    check()
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use crate::reply::{HandlerResult, Reply};
 use http::header::{HeaderValue, LOCATION};
 use http::{HeaderMap, Response, StatusCode, request};
 use larder_api_common::{Body, Failure};
-use larder_core::stop::Stop;
+use larder_core::stop::{Progress, Stop};
 use larder_core::{Error, ErrorKind, hex};
 use larder_http::{Reservation, UserQueue};
 use larder_services::ProjectAction;
@@ -47,8 +47,12 @@ const ID_BYTES: usize = 16;
 pub(crate) struct JobState {
     /// The job's ID, for use in `/api/jobs/{id}`.
     id: String,
-    /// The number of files and folders processed so far.
+    /// The current phase of an undo: `reading`, `checking` or `applying`. Null for other jobs.
+    phase: Option<String>,
+    /// The number of items processed so far. It restarts at 0 with each phase.
     done: u64,
+    /// The number of items in the current phase. Null if it is unknown.
+    total: Option<u64>,
     /// True if the job was canceled, or its user has lost access. The job then stops soon.
     cancelled: bool,
     /// The HTTP status that the request would have returned. Null until the job has finished.
@@ -172,9 +176,12 @@ impl Jobs {
 impl Job {
     fn state(&self) -> JobState {
         let (status, response) = self.response.get().cloned().unzip();
+        let Progress { phase, done, total } = self.stop.progress();
         JobState {
             id: self.id.clone(),
-            done: self.stop.steps(),
+            phase: phase.map(str::to_owned),
+            done,
+            total: (total > 0).then_some(total),
             cancelled: self.stop.is_set(),
             status,
             response,

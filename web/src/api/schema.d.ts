@@ -3424,11 +3424,13 @@ export interface components {
             cancelled: boolean;
             /**
              * Format: u-int64
-             * @description The number of files and folders processed so far.
+             * @description The number of items processed so far. It restarts at 0 with each phase.
              */
             done: number;
             /** @description The job's ID, for use in `/api/jobs/{id}`. */
             id: string;
+            /** @description The current phase of an undo: `reading`, `checking` or `applying`. Null for other jobs. */
+            phase?: string | null;
             /** @description The body that the request would have returned: either the result or a problem. */
             response?: unknown;
             /**
@@ -3436,6 +3438,11 @@ export interface components {
              * @description The HTTP status that the request would have returned. Null until the job has finished.
              */
             status?: number | null;
+            /**
+             * Format: u-int64
+             * @description The number of items in the current phase. Null if it is unknown.
+             */
+            total?: number | null;
         };
         /** @description The ID and token of a participant who has joined a room. */
         JoinedRoom: {

@@ -7,7 +7,7 @@
 use super::plan::{Plan, Position};
 use super::reversals::{Reversal, name_count};
 use crate::history::batches::{RestoreBatches, set_content_op};
-use larder_core::{Location, NodeId, Result};
+use larder_core::{Location, NodeId, Result, stop};
 use larder_store::catalog::{Replace, Unlink};
 use larder_store::{Expect, Op};
 use std::collections::{HashMap, HashSet};
@@ -37,6 +37,7 @@ enum Turn {
 
 /// Commits the reversals of `plan` through `batches`.
 pub(super) fn apply(plan: &Plan<'_>, batches: &mut RestoreBatches<'_>) -> Result<()> {
+    stop::start_phase("applying", plan.reversals.len());
     let mut applier = Applier {
         plan,
         ops: Vec::new(),
@@ -66,8 +67,11 @@ pub(super) fn apply(plan: &Plan<'_>, batches: &mut RestoreBatches<'_>) -> Result
     for (_, reversal) in order {
         applier.reverse(reversal)?;
         applier.displaced.remove(&reversal.node.id);
+        // Each reversal is one step of the progress. `push_together` counts its own.
         if applier.displaced.is_empty() {
             batches.push_together(std::mem::take(&mut applier.ops))?;
+        } else {
+            stop::step()?;
         }
     }
     batches.finish(None)

@@ -9,6 +9,9 @@
 //!    A preview stops here.
 //! 3. `apply` commits the remaining reversals.
 //!
+//! The steps report their progress to [`larder_core::stop`] as the phases `reading`, `checking` and `applying`.
+//! These names are part of the REST API.
+//!
 //! An undo is an ordinary change, so the history keeps whatever it replaces and another undo takes it back.
 //!
 //! See `docs/design/catalog.md`.

@@ -70,8 +70,9 @@ impl<'a> Plan<'a> {
         plan.report_overtaken(&overtaken, filter)?;
         plan.drop_hidden_names()?;
         plan.restrict_to_path(filter)?;
+        stop::start_phase("checking", plan.reversals.len());
         for id in plan.ids() {
-            stop::check()?;
+            stop::step()?;
             let Some(reversal) = plan.reversals.get_mut(&id) else { continue };
             if let Err(error) = check_operations(history, actor, reversal) {
                 reversal.content = None;

@@ -56,6 +56,7 @@ pub(super) struct Changes {
 impl History<'_> {
     /// Reads all changes since `since`, and divides them by the author and time in `filter`.
     pub(super) fn read_changes(&self, filter: &ChangeFilter, since: Timestamp) -> Result<Changes> {
+        stop::start_phase("reading", 0);
         let mut all = Vec::new();
         self.catalog().for_each_past_change(since, &mut |change| {
             if all.len() == MAX_CHANGES {
@@ -64,6 +65,7 @@ impl History<'_> {
             all.push(change);
             Ok(())
         })?;
+        stop::start_phase("reading", all.len());
         all.sort_unstable_by(|a, b| (a.node, a.at, &a.kind).cmp(&(b.node, b.at, &b.kind)));
 
         let mut selected_times = HashMap::new();
@@ -74,7 +76,7 @@ impl History<'_> {
             // The index of the first change after the last other one.
             let mut run_start = 0;
             for (index, change) in node_changes.iter().enumerate() {
-                stop::check()?;
+                stop::step()?;
                 if self.is_selected(filter, change.at, &mut selected_times)? {
                     has_selected = true;
                     continue;

@@ -1,11 +1,13 @@
 //! Tests taking back the changes of one user or device.
 
 use super::{Fixture, SECOND, path};
+use larder_core::stop::{Progress, Stop};
 use larder_core::{ErrorKind, Timestamp};
 use larder_drive::{ChangeFilter, UndoAction, UndoReport};
 use larder_store::catalog::{Attrs, CatalogFeed, Unlink};
 use larder_store::{Durability, Op};
 use larder_testkit::scaled;
+use std::time::Duration;
 
 fn by_ben() -> ChangeFilter {
     ChangeFilter { user: Some("ben".to_owned()), ..ChangeFilter::default() }
@@ -209,8 +211,49 @@ fn a_long_chain_of_renames_is_undone() {
         f.mv(&format!("/{number}"), &format!("/{}", number + 1));
     }
     let cursor = f.catalog.latest_cursor().expect("the feed is readable");
-    assert_eq!(f.undo(&by_ben()).moved, files);
+    let stop = Stop::new();
+    assert_eq!(stop.scope(|| f.undo(&by_ben())).moved, files);
+    assert_eq!(stop.progress(), Progress { phase: Some("applying"), done: files, total: files });
     assert_eq!(f.tree(), before);
     let (changes, _) = f.catalog.changes(&cursor, usize::MAX).expect("the feed is readable");
     assert_eq!(changes.len() as u64, 2 * files, "each file loses one name and gains one");
+}
+
+#[test]
+fn progress_only_grows_and_ends_at_the_total() {
+    let changes = scaled(1000).min(100_000);
+    let mut f = Fixture::new();
+    for number in 0..changes {
+        f.put(&format!("/{number}"), "good");
+    }
+    let before = f.tree();
+    f.as_user("ben", "laptop");
+    for number in 0..changes {
+        f.put(&format!("/{number}"), "encrypted");
+    }
+    let end_of = |phase| Progress { phase: Some(phase), done: changes, total: changes };
+    let preview = Stop::new();
+    preview.scope(|| f.drive.history().preview_undo(&f.actor, &by_ben())).expect("the undo is planned");
+    assert_eq!(preview.progress(), end_of("checking"));
+
+    let (undo, finished) = (Stop::new(), Stop::new());
+    let mut samples = Vec::new();
+    let report = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while finished.pause(Duration::from_micros(100)) {
+                samples.push(undo.progress());
+            }
+        });
+        let report = undo.scope(|| f.drive.history().undo(&f.actor, &by_ben()));
+        finished.set();
+        report
+    });
+    assert_eq!(report.expect("the changes are undone").reverted, changes);
+    assert_eq!(undo.progress(), end_of("applying"));
+    assert!(f.tree() == before);
+    let phases = [None, Some("reading"), Some("checking"), Some("applying")];
+    let rank = |sample: &Progress| (phases.iter().position(|phase| *phase == sample.phase), sample.done);
+    for pair in samples.windows(2) {
+        assert!(rank(&pair[0]) <= rank(&pair[1]) && pair[1].done <= pair[1].total, "{pair:?}");
+    }
 }

@@ -63,6 +63,26 @@ fn long_copy_reports_progress_and_its_result() {
 }
 
 #[test]
+fn long_undo_reports_its_phase_and_total() {
+    let world = World::new();
+    let ann = caller(&world, "ann");
+    world.clock.advance(1_000_000_000);
+    for file in ["a", "b", "c"] {
+        world.put(NodeId::ROOT, file, b"");
+    }
+    let (resume, wait) = mpsc::channel();
+    world.faults.before_next_commit(Box::new(move || wait.recv().expect("the test resumes the commit")));
+    let body = json!({ "since": "2026-01-01T00:00:01Z" });
+    let prefer = [("Prefer", "respond-async")];
+    let response = send(&world, Ok(&ann), "POST /api/projects/home/undo", &prefer, &body);
+    let job = response.header("location").expect("the job has a URL");
+    let blocked = state(&world, &ann, job, |state| state["phase"] == "applying" && state["done"] == 3);
+    assert_eq!((&blocked["total"], &blocked["status"]), (&json!(3), &Value::Null));
+    resume.send(()).expect("the undo waits");
+    assert_eq!(state(&world, &ann, job, |state| !state["status"].is_null())["response"]["removed"], 3);
+}
+
+#[test]
 fn canceled_copy_leaves_nothing_behind() {
     let world = World::new();
     let ann = caller(&world, "ann");
