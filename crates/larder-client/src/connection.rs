@@ -236,7 +236,7 @@ impl ApiClient {
     }
 
     /// Sends a request, and decodes its JSON response.
-    fn request_json<T: DeserializeOwned>(&self, request: ApiRequest<'_>) -> Result<T> {
+    pub(crate) fn request_json<T: DeserializeOwned>(&self, request: ApiRequest<'_>) -> Result<T> {
         let options = request.options;
         let bytes = self.block_on(async {
             let head = self.send_raw(request).await?;

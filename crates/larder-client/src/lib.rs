@@ -37,6 +37,7 @@ mod chunk_connection;
 mod connection;
 mod file_chunks;
 mod host;
+mod job;
 mod known_hosts;
 mod notification_stream;
 mod origin;

@@ -12,13 +12,19 @@ const texts = () => coreTexts().jobs.progress;
 
 const POLL_INTERVAL_MS = 300;
 
+function describe({ phase, done, total }: Job): string {
+  const name = (texts().phases as Record<string, string>)[phase ?? ""];
+  if (!name) return texts().working(done);
+  return total ? texts().counted(name, done, total) : name;
+}
+
 /** Returns the result of a job. Throws a `Problem` if the job fails or is canceled. */
 export async function waitForJob(job: Job): Promise<unknown> {
   const params = { id: job.id };
   const cancel = () => attempt(() => api.post("/api/jobs/{id}/cancel", { params }));
   try {
     while (!job.status) {
-      showProgress(texts().working(job.done), cancel);
+      showProgress(describe(job), cancel);
       await new Promise((resolve) => setTimeout(resolve, POLL_INTERVAL_MS));
       job = await api.get("/api/jobs/{id}", { params });
     }

@@ -27,7 +27,8 @@ export function countChanges({ restored, reverted, moved, removed }: UndoResult)
 
 /** Takes back the user's last undo or restore of deleted files in a project. */
 export function revertLastUndo(project: string): Promise<UndoResult> {
-  return api.delete("/api/projects/{project}/undo", { params: { project } }).finally(refresh);
+  const headers = { Prefer: "respond-async" };
+  return api.delete("/api/projects/{project}/undo", { params: { project }, headers }).finally(refresh);
 }
 
 /** Lists the skipped paths in a dialog, if there are any. */

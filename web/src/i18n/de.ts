@@ -134,7 +134,11 @@ export const core: CoreTexts = {
   },
 
   jobs: {
-    progress: { working: (n) => `Läuft noch: bisher ${formatNumber(n)} Elemente` },
+    progress: {
+      working: (n) => `Läuft noch: bisher ${formatNumber(n)} Elemente`,
+      phases: { reading: "Verlauf lesen", checking: "Konflikte prüfen", applying: "Zurücknehmen" },
+      counted: (phase, n, total) => `${phase}: ${formatNumber(n)} von ${formatNumber(total)}`,
+    },
   },
 
   layout: {

@@ -136,7 +136,12 @@ export const core = {
   },
 
   jobs: {
-    progress: { working: (n: number) => `Still working: ${formatNumber(n)} items so far` },
+    progress: {
+      working: (n: number) => `Still working: ${formatNumber(n)} items so far`,
+      phases: { reading: "Reading the history", checking: "Checking for conflicts", applying: "Undoing" },
+      counted: (phase: string, n: number, total: number) =>
+        `${phase}: ${formatNumber(n)} of ${formatNumber(total)}`,
+    },
   },
 
   layout: {

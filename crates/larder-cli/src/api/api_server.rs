@@ -9,13 +9,15 @@ use crate::{progress, prompt, target};
 use clap::Args;
 use larder_client::Session;
 use larder_core::percent::encoded;
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{Error, ErrorKind, Result, Stop};
 use larder_daemon::config::StoreSettings;
 use larder_daemon::config::data_directory::contains_drive;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::status::StatusResponse;
 use larder_daemon::remote::credentials::RegisteredServer;
+use larder_daemon::signals::{BlockingSignals, WakeReason};
+use larder_drive::maintenance::TaskProgress;
 use larder_rest_api::{Login, RestCall};
 use larder_rest_proto::{ListPage, Project};
 use larder_server::proxy::public_url::{is_this_machine, unqualified_name_warning};
@@ -24,9 +26,12 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value, json};
 use std::cell::{Cell, OnceCell};
+use std::time::Duration;
 
 /// Maximum number of entries per list request.
 const PAGE_SIZE: usize = 1000;
+/// How often to ask a remote server for the progress of a job.
+const JOB_POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The server that a command is about.
 #[derive(Args, Clone, Debug, Default)]
@@ -323,6 +328,40 @@ impl ApiServer {
         };
         let _ = self.session.set(session.clone());
         server.call(&call, Some(&session))
+    }
+
+    /// Like [`ApiServer::request`], for a slow request that needs no password. Passes its phases to `report`.
+    ///
+    /// If `is_cancelable` is set, Ctrl-C cancels the request on a remote server, and no longer ends this process.
+    /// It must therefore be the command's last request.
+    ///
+    /// # Errors
+    /// Same as [`ApiServer::request`].
+    pub fn request_with_progress(
+        &self,
+        call: RestCall,
+        is_cancelable: bool,
+        report: &dyn Fn(TaskProgress),
+    ) -> Result<Value> {
+        let server = match &self.location {
+            ServerLocation::Local(store) => {
+                return client::execute(
+                    store,
+                    ControlRequest::Rest { call, user: self.user.clone() },
+                    report,
+                );
+            }
+            ServerLocation::History(store, path) => return client::request_history(store, path, call),
+            ServerLocation::Remote(server) => server,
+        };
+        let mut signals = if is_cancelable { Some(BlockingSignals::listen()?) } else { None };
+        server.call_as_job(&call, &mut |progress| {
+            report(progress);
+            match &mut signals {
+                Some(signals) => signals.wait(JOB_POLL_INTERVAL) == WakeReason::Timeout,
+                None => Stop::new().pause(JOB_POLL_INTERVAL),
+            }
+        })
     }
 
     /// Reuses the session of a recent command, or logs in with the password.

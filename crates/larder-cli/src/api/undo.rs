@@ -11,6 +11,7 @@ use larder_daemon::control::client;
 use larder_daemon::time;
 use larder_drive::Clock;
 use larder_drive::maintenance::TaskProgress;
+use larder_rest_api::RestCall;
 use larder_rest_proto::{ChangesToUndo, RestoreProblem, UndoAction, UndoResult};
 use serde_json::{Value, json};
 use std::process::ExitCode;
@@ -64,7 +65,7 @@ impl UndoArgs {
         let server = self.server.find_for(context, &project_path)?;
         let api_path = format!("{}/undo", server.project_api_path(&project_path.project)?);
         let Some(since) = &self.since else {
-            let response = request(&server, "Reverting the undo", "DELETE", &api_path, None)?;
+            let response = request(&server, &api_path, None)?;
             return finish(context, &response, "");
         };
         let now = Clock::system().now();
@@ -78,8 +79,7 @@ impl UndoArgs {
             preview: true,
         };
         if !self.yes {
-            let response =
-                request(&server, "Reading the history", "POST", &api_path, Some(json!(selection)))?;
+            let response = request(&server, &api_path, Some(&selection))?;
             let limit = if context.options.verbose { usize::MAX } else { MAX_PREVIEWED };
             let preview = format_preview(&decode(&response)?, limit);
             if self.dry_run {
@@ -95,18 +95,31 @@ impl UndoArgs {
             }
         }
         selection.preview = false;
-        let response = request(&server, "Undoing", "POST", &api_path, Some(json!(selection)))?;
+        let response = request(&server, &api_path, Some(&selection))?;
         decode(&response)?;
         let project = if self.path == "home" { String::new() } else { format!(" {}", self.path) };
         finish(context, &response, &format!("To take this back, run `larder undo{project} --back`\n"))
     }
 }
 
-/// Sends a request, and shows a spinner with the text `step` meanwhile.
-fn request(server: &ApiServer, step: &str, method: &str, path: &str, body: Option<Value>) -> Result<Value> {
+/// Undoes or previews `selection`, or takes back the last undo if there is none. Shows the progress meanwhile.
+fn request(server: &ApiServer, path: &str, selection: Option<&ChangesToUndo>) -> Result<Value> {
+    let method = if selection.is_some() { "POST" } else { "DELETE" };
+    let body = selection.map(|selection| json!(selection));
+    let call = RestCall { method: method.to_owned(), path: path.to_owned(), body };
+    // A preview needs no cancellation, and Ctrl-C must still work at the prompt that follows it.
+    let is_cancelable = selection.is_none_or(|selection| !selection.preview);
     progress::show_during(|report| {
-        report(&TaskProgress { step: step.to_owned(), ..TaskProgress::default() });
-        server.request(method, path, body)
+        let show = |progress: TaskProgress| {
+            let step = match progress.step.as_str() {
+                "checking" => "Checking for conflicts",
+                "applying" => "Undoing",
+                _ => "Reading the history",
+            };
+            report(&TaskProgress { step: step.to_owned(), ..progress });
+        };
+        show(TaskProgress::default());
+        server.request_with_progress(call, is_cancelable, &show)
     })
 }
 

@@ -4,6 +4,7 @@ mod chunks;
 mod compression;
 mod file_chunks;
 mod hosts;
+mod jobs;
 mod notifications;
 mod origin;
 mod peers;

@@ -156,7 +156,7 @@ impl RequestHandler {
             ControlRequest::Umount { dir } => encode(self.unmount(dir)),
             ControlRequest::Backup { request } => backup::execute(opened, request, progress),
             ControlRequest::Store(request) => self.maintain(request, progress),
-            ControlRequest::Rest { call, user } => self.call(&call, user),
+            ControlRequest::Rest { call, user } => self.call(&call, user, progress),
             ControlRequest::RestOnDrive { call } => call.run_on_drive(drive, actor::server(), None),
         }
     }

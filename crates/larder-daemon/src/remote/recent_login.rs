@@ -10,6 +10,7 @@ use larder_client::save_json;
 use larder_client::{Credentials, Session};
 use larder_core::Result;
 use larder_drive::Clock;
+use larder_drive::maintenance::TaskProgress;
 use larder_rest_api::{Login, RestCall};
 use larder_services::RECENT_LOGIN_WINDOW;
 use larder_store::log::Disk;
@@ -32,15 +33,24 @@ struct SavedSession {
     until_s: i64,
 }
 
+fn method_and_body(call: &RestCall) -> (http::Method, Vec<u8>) {
+    let method = http::Method::from_bytes(call.method.as_bytes()).expect("commands use valid HTTP methods");
+    (method, call.body.as_ref().map_or_else(Vec::new, |body| body.to_string().into_bytes()))
+}
+
 impl RegisteredServer {
     /// Calls the REST API, authenticating with `session` if given and as this device otherwise.
     pub fn call(&self, call: &RestCall, session: Option<&Session>) -> Result<Value> {
         let credentials = session.map_or(Credentials::Token(&self.token), Credentials::Session);
         let connection = self.connection_with(&credentials)?;
-        let method =
-            http::Method::from_bytes(call.method.as_bytes()).expect("commands use valid HTTP methods");
-        let body = call.body.as_ref().map_or_else(Vec::new, |body| body.to_string().into_bytes());
+        let (method, body) = method_and_body(call);
         connection.json(method, &call.path, body)
+    }
+
+    /// Makes a slow call as this device. See [`larder_client::ApiClient::json_as_job`].
+    pub fn call_as_job(&self, call: &RestCall, wait: &mut dyn FnMut(TaskProgress) -> bool) -> Result<Value> {
+        let (method, body) = method_and_body(call);
+        self.connection_with(&Credentials::Token(&self.token))?.json_as_job(method, &call.path, body, wait)
     }
 
     /// Returns the session saved by an earlier command, unless it is too old or no longer valid.
