@@ -16,6 +16,7 @@
 use crate::catalog::{CatalogChange, Cursor};
 use crate::kv::{KeyValue, Kv, PairVisitor, WriteBatch};
 use larder_core::{Error, ProjectNumber, Result};
+use std::borrow::Cow;
 
 /// The bit set in the first key byte for projects other than `home`. No key kind uses this bit.
 const PROJECT_BIT: u8 = 0x80;
@@ -43,6 +44,12 @@ pub(crate) fn key_project(key: &[u8]) -> Result<ProjectNumber> {
 /// `home`.
 pub(crate) fn key_suffix(key: &[u8]) -> &[u8] {
     key.get(SUFFIX_OFFSET..).unwrap_or_default()
+}
+
+/// Returns a key in the index of a server as its project sees it.
+pub(crate) fn key_in_project(key: &[u8]) -> Cow<'_, [u8]> {
+    let has_project = key.len() >= SUFFIX_OFFSET && key[0] & PROJECT_BIT != 0;
+    if has_project { Cow::Owned(strip_project(key)) } else { Cow::Borrowed(key) }
 }
 
 /// Removes the project number from the key of a project other than `home`.

@@ -43,6 +43,15 @@ pub(super) fn drop_drafts(catalog: &KvCatalog, at: Timestamp) -> Result<()> {
     }
 }
 
+/// Returns true if writing `value` under a project's `key` permanently deletes a version or a node, so that
+/// the next purge frees its content.
+pub(crate) fn is_purge_mark(key: &[u8], value: &[u8]) -> bool {
+    if key.starts_with(keys::VERSIONS) {
+        return keys::decode::<OldVersion>(value).is_ok_and(|old| old.is_expired());
+    }
+    key.starts_with(keys::DELETED) && key.starts_with(&keys::deleted_in_folder(NodeId::NOWHERE))
+}
+
 impl Txn<'_> {
     /// Turns a folder into a draft by unlinking its name. The history of the name is kept.
     pub(super) fn conceal(&mut self, id: NodeId) -> Result<()> {

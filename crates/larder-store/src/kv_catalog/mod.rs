@@ -27,6 +27,7 @@ mod transact;
 mod txn;
 mod versioned_records;
 
+pub(crate) use drafts::is_purge_mark;
 pub use keys::{OUTBOX_PREFIX, decode, encode};
 pub use space::{HistorySize, ReferencedSpace};
 pub use transact::{ApplyOps, Transactional};

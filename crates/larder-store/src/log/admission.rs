@@ -8,6 +8,8 @@ use super::engine::Engine;
 use super::memtable::{Memtable, Memtables};
 use crate::catalog::CatalogChange;
 use crate::kv::WriteBatch;
+use crate::kv_catalog::is_purge_mark;
+use crate::project_kv::key_in_project;
 use larder_core::{Error, ErrorKind, Result};
 use std::sync::atomic::Ordering;
 
@@ -52,9 +54,7 @@ impl Engine {
     /// Like [`Engine::wait_for_memtable`], but for a catalog write, which must also leave enough space for a
     /// checkpoint and for garbage collection.
     ///
-    /// A write that frees more than it takes may use the space reserved for garbage collection. A write
-    /// qualifies if it deletes at least half of the keys it edits (purging one version deletes one key and
-    /// updates the totals), or if it only removes names, which makes their content collectable.
+    /// A write that [frees space](frees_space) may use the space reserved for garbage collection.
     ///
     /// # Errors
     /// `NoSpace` if too little space is left; `Unavailable` if the log is behind its backup; any error from
@@ -67,11 +67,7 @@ impl Engine {
             .with_hint("the operator should run `larder backup status`"));
         }
         self.wait_for_memtable()?;
-        let removed = batch.edits.iter().filter(|(_, value)| value.is_none()).count();
-        let is_removal = !batch.changes.is_empty()
-            && batch.changes.iter().all(|change| matches!(change, CatalogChange::Unlinked { .. }));
-        let frees_space = is_removal || removed * 2 >= batch.edits.len();
-        let reserved = if frees_space { 0 } else { self.reserve.gc_reserve_bytes() };
+        let reserved = if frees_space(batch) { 0 } else { self.reserve.gc_reserve_bytes() };
         if self.fits_checkpoint(reserved)? {
             return Ok(());
         }
@@ -128,4 +124,22 @@ impl Engine {
             format!("checkpoint needs {needed} bytes, but only {free} are free"),
         ))
     }
+}
+
+/// Returns true if a write frees more than it takes. A write qualifies if it only removes names, which makes
+/// their content collectable, or if at least half of its edits delete something (purging one version deletes
+/// one key and updates the totals).
+fn frees_space(batch: &WriteBatch) -> bool {
+    let is_removal = !batch.changes.is_empty()
+        && batch.changes.iter().all(|change| matches!(change, CatalogChange::Unlinked { .. }));
+    let mut deleting_edits = 0;
+    for (key, value) in &batch.edits {
+        match value {
+            None => deleting_edits += 1,
+            // A permanent deletion takes two edits: the mark, and the record that the next purge deletes.
+            Some(value) if is_purge_mark(&key_in_project(key), value) => deleting_edits += 2,
+            Some(_) => {}
+        }
+    }
+    is_removal || deleting_edits * 2 >= batch.edits.len()
 }

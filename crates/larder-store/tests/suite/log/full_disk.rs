@@ -1,10 +1,15 @@
 //! Tests on a real file system that fills up: a 24 MiB tmpfs.
 
 use super::fixture::{SMALL, log_deps, noise, put, set, value};
-use larder_core::{ChunkId, ErrorKind, Name, NodeId};
+use larder_core::{
+    ChunkId, ErrorKind, ManifestRoot, Name, NodeContent, NodeId, NodeKind, OpId, ProjectNumber, Timestamp,
+};
+use larder_store::catalog::{NewNode, Unlink};
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::log::{EvictionTarget, GcStats, LogSettings, LogStore};
-use larder_store::{CatalogChange, ChunkStore, Lease, LruClock};
+use larder_store::{
+    Catalog, CatalogChange, ChunkStore, Commit, Durability, KvCatalog, Lease, LruClock, Op, ProjectKv,
+};
 use larder_testkit::skip;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -267,6 +272,53 @@ fn changes_leave_enough_space_for_a_collection() {
     for i in 0..applied {
         let expected = Some(b"x".to_vec()).filter(|_| i >= 10);
         assert_eq!(value(&store, &format!("nmany{i:05}99")), expected, "{i} of {applied}");
+    }
+}
+
+#[test]
+#[ignore = "needs root; tests/run runs it"]
+fn only_permanent_deletions_may_use_the_space_reserved_for_a_collection() {
+    for project in [ProjectNumber::HOME, ProjectNumber(7)] {
+        let Some(disk) = SmallDisk::mount() else { return };
+        let store = open(&disk.store());
+        let at = Timestamp(1);
+        let catalog = KvCatalog::open(ProjectKv::new(store.kv(), project), at, (0, 0)).expect("it opens");
+        let commit = |op| {
+            let (op_id, durability) = (Some(OpId(catalog.new_id()?.0.into())), Durability::Power);
+            catalog.commit(Commit { at, op_id, preconditions: Vec::new(), ops: vec![op], durability })
+        };
+        let root = |size_bytes| ManifestRoot { size_bytes, ..ManifestRoot::default() };
+        let replace = |node, size_bytes| Op::SetContent {
+            node,
+            root: root(size_bytes),
+            mtime: at,
+            interim: None,
+            base: None,
+        };
+        let name = |text| Name::new(text).expect("the name is valid");
+        let [edited, deleted] = ["edited", "deleted"].map(|text| {
+            let (id, content) = (catalog.new_id().expect("an id is reserved"), NodeContent::File(root(1)));
+            let kind = NodeKind::File;
+            let node = NewNode { id, kind, mode: 0o644, uid: 0, gid: 0, content, mtime: None, draft: false };
+            commit(Op::Create { parent: NodeId::ROOT, name: name(text), node: Box::new(node) })
+                .expect("the file is created");
+            id
+        });
+        let version = catalog.node(edited).expect("the file exists").version;
+        commit(replace(edited, 2)).expect("the content is replaced");
+        commit(Op::Unlink { parent: NodeId::ROOT, name: name("deleted"), mode: Unlink::File })
+            .expect("the file is deleted");
+        store.checkpoint().expect("the index is written");
+        ballast(disk.0.path(), 0);
+        let rejected = (3..20_000).find_map(|size_bytes| commit(replace(edited, size_bytes)).err());
+        assert_eq!(rejected.expect("the disk is full").kind(), ErrorKind::NoSpace);
+
+        commit(Op::ExpireVersion { node: edited, version }).expect("the version is deleted permanently");
+        commit(Op::Expire { node: deleted }).expect("the file is deleted permanently");
+        assert_eq!(
+            commit(replace(edited, 1)).expect_err("the disk is still full").kind(),
+            ErrorKind::NoSpace
+        );
     }
 }
 
