@@ -50,6 +50,7 @@ mod files_in_use;
 mod fragment;
 mod history;
 mod horizon;
+mod indexing;
 mod keyed_locks;
 mod locks;
 pub mod maintenance;
@@ -90,11 +91,11 @@ pub use drive::upload::{
 pub use events::{CommitEvent, Subscribers, Subscription};
 pub use fetch::{ChunkSource, Fetcher, FileResidency, LocalState, PinOutcome};
 pub use files_in_use::{FilesInUse, WriteGuard};
-pub(crate) use history::PastViews;
 pub use history::{
     BulkRestore, ChangeFilter, DeletedEntry, DeletedPage, DeletionMatch, History, Moment, PastPage, Problem,
     Problems, RestorePoint, Restored, UndoAction, UndoReport, UndoneChange, VersionEntry,
 };
+pub(crate) use history::{PastViews, RemovedNamesMemory};
 pub use horizon::SnapshotPin;
 pub use keyed_locks::{KeyedLock, KeyedLocks};
 pub use larder_policy::selective_sync::Placement;

@@ -18,7 +18,7 @@ use crate::names::SearchMemory;
 use crate::{
     Actor, Clock, Commits, Contents, DriveDeps, DriveSettings, Favorites, Fetcher, FilesInUse,
     FilteredCatalog, Hashes, HostedContents, KeyedLocks, Listing, Locks, PastViews, Placements, Quota,
-    Retention, RulesUpdate, Search, SharedQuota, Subscribers, Tree, UnsavedFiles,
+    RemovedNamesMemory, Retention, RulesUpdate, Search, SharedQuota, Subscribers, Tree, UnsavedFiles,
 };
 use larder_core::{DrivePath, Name, Node, NodeId, Result, Timestamp};
 use larder_store::{Catalog, ChunkStore, Committed, Durability, Expect, Op};
@@ -43,6 +43,7 @@ struct ServerState {
     folder_indexes: Arc<FolderIndexCache>,
     background_hasher: Arc<BackgroundHasher>,
     search_memory: Arc<SearchMemory>,
+    removed_names_memory: Arc<RemovedNamesMemory>,
 }
 
 impl ServerState {
@@ -55,6 +56,7 @@ impl ServerState {
             folder_indexes: Arc::default(),
             background_hasher: Arc::default(),
             search_memory: Arc::default(),
+            removed_names_memory: Arc::default(),
         })
     }
 }
@@ -137,8 +139,8 @@ impl Drive {
     /// project.
     ///
     /// The drives share the chunk cache, known time, large-copy locks, background hashing, and the memory
-    /// budgets for sorted listings and search. Locks, files in use and subscribers are per drive, so each
-    /// project must be opened only once. A second drive would not know which files are in use.
+    /// budgets for sorted listings, search and views of the past. Locks, files in use and subscribers are per
+    /// drive, so each project must be opened only once. A second drive would not know which files are in use.
     pub fn open_sibling(&self, deps: DriveDeps, settings: ProjectSettings) -> Result<Arc<Self>> {
         let ProjectSettings { history_ns, shared_quota } = settings;
         let settings = DriveSettings { history_ns, ..self.project.settings.clone() };
@@ -163,6 +165,7 @@ impl Drive {
             folder_indexes,
             background_hasher,
             search_memory,
+            removed_names_memory: _,
         } = server.clone();
         let DriveDeps { catalog, chunks, clock, .. } = deps.clone();
         Locks::load(&deps, known_time.compare(settings.history_ns).0)?;
@@ -290,6 +293,11 @@ impl Drive {
             past: Some((self.clone(), time)),
         };
         Arc::new(Self { project: Arc::new(project), tree, commits, listing, search })
+    }
+
+    /// Returns the memory budget that the views of the past of all projects share.
+    pub(crate) fn removed_names_memory(&self) -> Arc<RemovedNamesMemory> {
+        self.project.server.removed_names_memory.clone()
     }
 
     /// Returns the time that this drive shows, if it is a view of the past.

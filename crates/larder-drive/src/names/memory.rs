@@ -1,54 +1,34 @@
 //! Limits the total memory used by the search indexes of all projects on a server. An evicted index is
-//! rebuilt by the project's next search. An index that is in use is never evicted.
+//! rebuilt by the project's next search.
 
-use super::NameIndex;
-use larder_core::{Error, Result};
-use parking_lot::Mutex;
-use std::sync::{Arc, Weak};
-
-/// Memory limit in bytes across all projects (about 4 million 20-character names).
-const MAX_MEMORY_BYTES: usize = 256 << 20;
+use super::{IndexState, NameIndex};
+use crate::indexing::{EvictableIndex, IndexMemory};
+use larder_core::Error;
+use std::sync::atomic::Ordering;
 
 /// The projects whose names are in memory.
-pub(crate) struct SearchMemory {
-    /// [`MAX_MEMORY_BYTES`], except in tests.
-    max_bytes: usize,
-    /// In LRU order, with the most recently searched project last.
-    lru: Mutex<Vec<Weak<NameIndex>>>,
-}
+pub(crate) type SearchMemory = IndexMemory<NameIndex>;
 
-impl Default for SearchMemory {
-    fn default() -> Self {
-        Self { max_bytes: MAX_MEMORY_BYTES, lru: Mutex::default() }
+impl EvictableIndex for NameIndex {
+    /// About 4 million 20-character names.
+    const MAX_MEMORY_BYTES: usize = 256 << 20;
+
+    fn size_bytes(&self) -> usize {
+        self.size_bytes.load(Ordering::Relaxed)
     }
-}
 
-impl SearchMemory {
-    /// Marks a project as most recently searched, and evicts the least recently searched indexes until the
-    /// rest fit.
-    ///
-    /// # Errors
-    /// `Unsupported` if this project alone has too many names; `Unavailable` if concurrent searches in other
-    /// projects need the memory.
-    pub(super) fn make_room(&self, current: &Arc<NameIndex>) -> Result<()> {
-        let mut lru = self.lru.lock();
-        let mut others: Vec<Arc<NameIndex>> = lru.iter().filter_map(Weak::upgrade).collect();
-        others.retain(|names| names.size_bytes() > 0 && !Arc::ptr_eq(names, current));
-        let mut size_bytes =
-            current.size_bytes() + others.iter().map(|names| names.size_bytes()).sum::<usize>();
-        others.retain(|names| {
-            let freed_bytes = if size_bytes > self.max_bytes { names.evict() } else { None };
-            size_bytes = size_bytes.saturating_sub(freed_bytes.unwrap_or_default());
-            freed_bytes.is_none()
-        });
-        *lru = others.iter().chain([current]).map(Arc::downgrade).collect();
-        if size_bytes <= self.max_bytes {
-            Ok(())
-        } else if current.size_bytes() > self.max_bytes {
-            Err(too_many_names())
-        } else {
-            Err(Error::unavailable("too many names are being searched at the moment"))
-        }
+    fn evict(&self) -> Option<usize> {
+        let mut state = self.state.try_lock()?;
+        *state = IndexState::default();
+        Some(self.size_bytes.swap(0, Ordering::Relaxed))
+    }
+
+    fn too_large_error() -> Error {
+        too_many_names()
+    }
+
+    fn busy_error() -> Error {
+        Error::unavailable("too many names are being searched at the moment")
     }
 }
 
@@ -65,6 +45,7 @@ mod tests {
     use larder_store::catalog::NewNode;
     use larder_store::memory::MemoryKv;
     use larder_store::{Catalog, Commit, Durability, KvCatalog, Op};
+    use std::sync::Arc;
 
     /// Creates a project with files whose names fill about this many blocks.
     fn project(memory: &Arc<SearchMemory>, blocks: u64) -> Arc<NameIndex> {
@@ -94,7 +75,7 @@ mod tests {
     #[test]
     fn evicts_least_recently_searched_indexes() {
         let max_bytes = 3 * NameBlock::SIZE_BYTES;
-        let memory = Arc::new(SearchMemory { max_bytes, lru: Mutex::default() });
+        let memory = Arc::new(SearchMemory::new(max_bytes));
         let projects: Vec<_> = (0..4).map(|_| project(&memory, 1)).collect();
         let search = |names: &Arc<NameIndex>| names.find("0007", None, 10).map(|found| found.len());
         let loaded = || projects.iter().map(|names| names.size_bytes() > 0).collect::<Vec<bool>>();

@@ -72,10 +72,6 @@ impl NameIndex {
         Arc::new(Self { catalog, memory, state: Mutex::default(), size_bytes: AtomicUsize::new(0) })
     }
 
-    fn size_bytes(&self) -> usize {
-        self.size_bytes.load(Ordering::Relaxed)
-    }
-
     /// Returns up to `limit` names that contain `text`, starting after `after` and ordered by folder and name
     /// bytes. Reflects every commit that finished before this call.
     ///
@@ -178,12 +174,5 @@ impl NameIndex {
             | CatalogChange::Record { .. }
             | CatalogChange::Lock(_) => {}
         }
-    }
-
-    /// Evicts the index unless it is being searched. Returns the number of bytes freed.
-    fn evict(&self) -> Option<usize> {
-        let mut state = self.state.try_lock()?;
-        *state = IndexState::default();
-        Some(self.size_bytes.swap(0, Ordering::Relaxed))
     }
 }

@@ -61,6 +61,9 @@ macro_rules! forward_catalog {
     (@for_each_past_change $to:tt) => { $crate::forward_catalog! { $to
         for_each_past_change(since: Timestamp, visit: &mut PastChangeVisitor<'_>) -> Result<()>
     } };
+    (@removed_names_page $to:tt) => { $crate::forward_catalog! { $to
+        removed_names_page(after: Option<&[u8]>, limit: usize) -> Result<$crate::catalog::RemovedNamesPage>
+    } };
     (@former_names $to:tt) => { $crate::forward_catalog! { $to
         former_names(at: &Location, after: Option<&FormerName>, limit: usize) -> Result<Vec<FormerName>>
     } };

@@ -92,6 +92,15 @@ pub struct FormerName {
     pub moved_at: Timestamp,
 }
 
+/// A page of the names that nodes have lost. See [`CatalogHistory::removed_names_page`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RemovedNamesPage {
+    /// Each name with the node that had it. A page may be short or empty even if it is not the last page.
+    pub names: Vec<(NodeId, Location)>,
+    /// The start of the next page; `None` at the end.
+    pub next: Option<Vec<u8>>,
+}
+
 /// Records when a node acquired a name other than the one it was created with. Without such a record, the
 /// node has had the name since its creation or since before the history begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,6 +166,16 @@ pub trait CatalogHistory {
     /// `Unsupported` on a device's mirror, and any error that `visit` returns.
     fn for_each_past_change(&self, _since: Timestamp, _visit: &mut PastChangeVisitor<'_>) -> Result<()> {
         Err(Error::unsupported("only a server can list past changes"))
+    }
+
+    /// Returns up to `limit` of the names that nodes have lost by a move or a deletion, in no particular
+    /// order. `after` is the [`RemovedNamesPage::next`] of the previous page. A name that is lost between two
+    /// pages may be missing, and a name may be repeated.
+    ///
+    /// # Errors
+    /// `Unsupported` on a device's mirror.
+    fn removed_names_page(&self, _after: Option<&[u8]>, _limit: usize) -> Result<RemovedNamesPage> {
+        Err(Error::unsupported("only a server can list removed names"))
     }
 
     /// Returns up to `limit` moves away from a name, oldest first, after `after`. Covers the retained

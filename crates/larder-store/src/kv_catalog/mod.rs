@@ -37,7 +37,7 @@ use crate::catalog::{
     Arrival, Author, Catalog, CatalogChange, CatalogFeed, CatalogHistory, CatalogOverview, CatalogRecords,
     Commit, Committed, Counts, Cursor, Deleted, DirEntry, Durability, FormerName, Location, MAX_OPS,
     OldVersion, PAGE_SIZE, PastChangeVisitor, RawRecord, RawTable, RecordCursor, RecordScan, RecordTable,
-    SizeEstimate, VersionedRecord, paginate,
+    RemovedNamesPage, SizeEstimate, VersionedRecord, paginate,
 };
 use crate::kv::{KeyValue, Kv, WriteBatch};
 use crate::locks::LockTable;
@@ -354,6 +354,10 @@ impl CatalogHistory for KvCatalog {
 
     fn for_each_past_change(&self, since: Timestamp, visit: &mut PastChangeVisitor<'_>) -> Result<()> {
         queries::visit_past_changes(&*self.kv, since, visit)
+    }
+
+    fn removed_names_page(&self, after: Option<&[u8]>, limit: usize) -> Result<RemovedNamesPage> {
+        queries::removed_names_page(&*self.kv, after, limit)
     }
 
     fn former_names(

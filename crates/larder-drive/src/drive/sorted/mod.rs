@@ -9,19 +9,15 @@ mod entries;
 mod index;
 
 use crate::Tree;
+use crate::indexing::{INDEXING_TIMEOUT, lock_index};
 use index::{FolderIndex, IndexPage, IndexQuery, IndexSize};
-use larder_core::{Error, Name, NodeId, Result, existing, stop};
+use larder_core::{Error, Name, NodeId, Result, existing};
 use larder_store::catalog::PAGE_SIZE;
 use larder_store::{Catalog, DirEntry};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-/// Maximum time that a request spends indexing a folder or waiting for another request to do so. A million
-/// entries take about half of this. After a timeout, the next request resumes the work.
-const INDEXING_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval at which a waiting request checks whether its client has disconnected.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of cached indexes.
 const MAX_INDEXES: usize = 32;
 /// Memory limit in bytes for all cached indexes (about 2.5 million entries). A single index may exceed it.
@@ -167,7 +163,7 @@ impl Listing {
             }
         };
         let deadline = Instant::now() + INDEXING_TIMEOUT;
-        let Some(mut locked) = lock(&index, deadline) else { return Err(still_sorting_error()) };
+        let Some(mut locked) = lock_index(&index, deadline) else { return Err(still_sorting_error()) };
         let is_current = locked.update(catalog, deadline);
         let page = is_current.map(|is_current| is_current.then(|| locked.page(query)));
         let size = locked.size();
@@ -199,16 +195,6 @@ fn count_names(catalog: &dyn Catalog, folder: NodeId, max: usize) -> Result<usiz
 
 fn still_sorting_error() -> Error {
     Error::unavailable("the folder is still being sorted")
-}
-
-/// Locks an index. Returns `None` if `deadline` passes or the request is canceled.
-fn lock(index: &Mutex<FolderIndex>, deadline: Instant) -> Option<MutexGuard<'_, FolderIndex>> {
-    loop {
-        let locked = index.try_lock_for(CHECK_INTERVAL);
-        if locked.is_some() || stop::check().is_err() || Instant::now() >= deadline {
-            return locked;
-        }
-    }
 }
 
 /// The folder that an index belongs to.

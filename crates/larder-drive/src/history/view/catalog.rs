@@ -54,11 +54,11 @@ impl PastCatalog {
         Ok(state.map(|state| state.node).filter(|node| node.id == id))
     }
 
-    /// Returns all names that a node may have had: its present names, and those that it has lost since.
+    /// Returns all names that a node may have had: its present names, and those that it has lost.
     fn candidate_names(&self, id: NodeId) -> Result<BTreeSet<Location>> {
         // Read the present names first. A name that is removed meanwhile is then in both lists, not in none.
         let mut names = BTreeSet::from_iter(self.present.catalog().names(id)?);
-        names.extend(self.removed_names.of(self.present.catalog(), id, self.time)?);
+        names.extend(self.removed_names.of(id)?);
         Ok(names)
     }
 

@@ -8,6 +8,8 @@
 mod catalog;
 mod removed_names;
 
+pub(crate) use removed_names::RemovedNamesMemory;
+
 use crate::Drive;
 use catalog::PastCatalog;
 use larder_core::{DAY_NS, Error, Result, Timestamp};
@@ -80,7 +82,9 @@ impl Drive {
         if self.commits().has_pending_until(time) {
             return Err(Error::unavailable("a change from that time is still being saved"));
         }
-        let removed_names = table.removed_names.upgrade().unwrap_or_default();
+        let removed_names = table.removed_names.upgrade().unwrap_or_else(|| {
+            RemovedNames::new(self.shared_catalog(), self.clock().clone(), self.removed_names_memory())
+        });
         table.removed_names = Arc::downgrade(&removed_names);
         let view = self.past_view(Arc::new(PastCatalog::new(self.clone(), time, removed_names)), time);
         table.views.retain(|_, view| view.strong_count() > 0);

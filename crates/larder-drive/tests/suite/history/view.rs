@@ -1,6 +1,7 @@
 //! Tests read-only drives of the past. The model test compares them with the trees that it has recorded.
 
 use super::{Fixture, path};
+use larder_core::stop::Stop;
 use larder_core::{DAY_NS, ErrorKind, Name, NodeId, Result, Timestamp};
 use larder_drive::{Actor, CopyDepth, Drive, Frontend, LockRequest, OpenFlags};
 use larder_store::catalog::{Attrs, PAGE_SIZE};
@@ -175,4 +176,24 @@ fn pages_are_full_even_if_most_names_are_newer() {
         f.mkdir(&format!("/{number}"));
     }
     assert_eq!(view.catalog().list(NodeId::ROOT, None, usize::MAX).expect("the root is listed").len(), 1);
+}
+
+#[test]
+fn a_view_of_an_earlier_time_does_not_scan_the_history_again() {
+    let f = Fixture::new();
+    f.put("/a", "old");
+    let file = f.id("/a");
+    let earlier = f.mark();
+    f.rm("/a");
+    let later = f.drive.at(f.mark()).expect("the view opens");
+    // A canceled request reads a single page, which is enough only if the index has been built.
+    let stop = Stop::new();
+    stop.set();
+    let look_up = |view: &Drive| stop.scope(|| view.catalog().names(NodeId::ROOT));
+    assert_eq!(kind(look_up(&later)), ErrorKind::Unavailable);
+    assert_eq!(kind(later.node(file)), ErrorKind::NotFound);
+
+    let earlier = f.drive.at(earlier).expect("the view opens");
+    look_up(&earlier).expect("the index is up to date");
+    assert_eq!(earlier.path_of(file).expect("the file existed"), path("/a"));
 }

@@ -1,7 +1,7 @@
 //! Queries over the history: a folder's former entries, and the times of past changes.
 
 use crate::catalog::{
-    Arrival, Deleted, FormerName, OldVersion, PastChange, PastChangeKind, PastChangeVisitor,
+    Arrival, Deleted, FormerName, OldVersion, PastChange, PastChangeKind, PastChangeVisitor, RemovedNamesPage,
 };
 use crate::kv::Kv;
 use crate::kv_catalog::{for_each_pair, keys};
@@ -75,6 +75,41 @@ pub(in crate::kv_catalog) fn visit_past_changes(
         let FormerName { parent, name, node, moved_at } = keys::decode(value)?;
         emit(moved_at, node, parent, PastChangeKind::Unlinked(name))
     })
+}
+
+/// Returns a page of the names that nodes have lost. `after` is a key, or the prefix of the next kind of key.
+pub(in crate::kv_catalog) fn removed_names_page(
+    kv: &dyn Kv,
+    after: Option<&[u8]>,
+    limit: usize,
+) -> Result<RemovedNamesPage> {
+    // Former names come last, because a restore between two pages turns a deletion into a former name.
+    let after = after.unwrap_or(keys::DELETED);
+    let (kind, next_kind) = if after.starts_with(keys::DELETED) {
+        (keys::DELETED, Some(keys::UNLINKED))
+    } else if after.starts_with(keys::UNLINKED) {
+        (keys::UNLINKED, Some(keys::FORMER_NAMES))
+    } else {
+        (keys::FORMER_NAMES, None)
+    };
+    let pairs = kv.scan(kind, Some(after), limit)?;
+    let mut names = Vec::with_capacity(pairs.len());
+    for (_, value) in &pairs {
+        if kind == keys::FORMER_NAMES {
+            let FormerName { parent, name, node, .. } = keys::decode(value)?;
+            names.push((node, (parent, name)));
+        } else {
+            let Deleted { parent, name, node, .. } = keys::decode(value)?;
+            if parent != NodeId::NOWHERE {
+                names.push((node, (parent, name)));
+            }
+        }
+    }
+    let next = match pairs.last() {
+        Some((key, _)) if pairs.len() == limit => Some(key.clone()),
+        _ => next_kind.map(<[u8]>::to_vec),
+    };
+    Ok(RemovedNamesPage { names, next })
 }
 
 /// Merges, in key order, the deletion records under two key prefixes. The first is for nodes that lost their
