@@ -61,6 +61,7 @@ mod node_snapshot;
 pub mod privileges;
 mod reachability;
 mod rechunk;
+mod removed_names;
 mod unsaved;
 mod worker;
 
@@ -95,7 +96,6 @@ pub use history::{
     BulkRestore, ChangeFilter, DeletedEntry, DeletedPage, DeletionMatch, History, Moment, PastPage, Problem,
     Problems, RestorePoint, Restored, UndoAction, UndoReport, UndoneChange, VersionEntry,
 };
-pub(crate) use history::{PastViews, RemovedNamesMemory};
 pub use horizon::SnapshotPin;
 pub use keyed_locks::{KeyedLock, KeyedLocks};
 pub use larder_policy::selective_sync::Placement;

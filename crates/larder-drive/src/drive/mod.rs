@@ -13,6 +13,7 @@ pub(crate) mod draft_folder;
 pub(crate) mod favorites;
 mod file_counter;
 pub(crate) mod hashes;
+pub(crate) mod holds;
 pub(crate) mod hosted;
 mod local_state;
 pub(crate) mod losses;

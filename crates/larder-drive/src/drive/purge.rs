@@ -4,8 +4,9 @@
 //! committed while the clock was far behind looks older than it is. After such a commit, purging is suspended
 //! for a full retention period.
 
+use super::holds::HistoryHolds;
 use super::shared_time::SharedTime;
-use crate::{Clock, Commits, PastViews};
+use crate::{Clock, Commits};
 use larder_core::{HOUR_NS, Result, Timestamp};
 use larder_store::catalog::RawTable;
 use larder_store::catalog::record_keys::settings::PURGED_BEFORE;
@@ -37,7 +38,7 @@ pub struct Retention {
     pub(super) commits: Commits,
     pub(super) known_time: Arc<SharedTime>,
     pub(super) history_ns: AtomicI64,
-    pub(super) views: PastViews,
+    pub(super) holds: HistoryHolds,
 }
 
 impl Retention {
@@ -72,7 +73,7 @@ impl Retention {
         // An age of 0 purges all history, even if known time is behind the clock.
         let time = if age_ns == 0 { accepted_time.max(self.clock.now()) } else { accepted_time };
         let before = self.commits.cap_at_oldest_reader(Timestamp(time.0.saturating_sub(age_ns)));
-        let before = self.views.begin_purge(before);
+        let before = self.holds.begin_purge(before);
         let interim_before = self.commits.cap_at_oldest_reader(time);
         let mut count = 0;
         loop {
@@ -121,9 +122,9 @@ impl Retention {
         Ok(self.expired_before().max(self.recorded_cutoff()?))
     }
 
-    /// Returns the open views of the past.
-    pub(crate) fn views(&self) -> &PastViews {
-        &self.views
+    /// Returns the holds that views of the past have on the history.
+    pub(crate) fn holds(&self) -> &HistoryHolds {
+        &self.holds
     }
 
     /// Trusts the clock, however far it is from known time. Call this only at the request of a user who has

@@ -9,20 +9,24 @@
 use super::commits::CommitDeps;
 use super::file_counter::FileCounter;
 use super::hashes::BackgroundHasher;
+use super::holds::HistoryHolds;
 use super::shared_time::SharedTime;
 use super::sorted::FolderIndexCache;
 use crate::actor::Authors;
 use crate::cache::Caches;
 use crate::components::jitter;
 use crate::names::SearchMemory;
+use crate::removed_names::{RemovedNames, RemovedNamesMemory};
 use crate::{
     Actor, Clock, Commits, Contents, DriveDeps, DriveSettings, Favorites, Fetcher, FilesInUse,
-    FilteredCatalog, Hashes, HostedContents, KeyedLocks, Listing, Locks, PastViews, Placements, Quota,
-    RemovedNamesMemory, Retention, RulesUpdate, Search, SharedQuota, Subscribers, Tree, UnsavedFiles,
+    FilteredCatalog, Hashes, HostedContents, KeyedLocks, Listing, Locks, Placements, Quota, Retention,
+    RulesUpdate, Search, SharedQuota, Subscribers, Tree, UnsavedFiles,
 };
 use larder_core::{DrivePath, Name, Node, NodeId, Result, Timestamp};
 use larder_store::{Catalog, ChunkStore, Committed, Durability, Expect, Op};
-use std::sync::Arc;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 
 /// Settings of a project's drive.
 #[derive(Clone)]
@@ -74,6 +78,15 @@ struct ProjectState {
     retention: Retention,
     /// For a view of the past: the drive of the present, and the time that the view shows.
     past: Option<(Arc<Drive>, Timestamp)>,
+    past_views: Mutex<PastViews>,
+}
+
+/// The open views of a project's past.
+#[derive(Default)]
+pub(crate) struct PastViews {
+    pub(crate) views: BTreeMap<Timestamp, Weak<Drive>>,
+    /// Shared by all views, and freed with the last one.
+    pub(crate) removed_names: Weak<RemovedNames>,
 }
 
 /// Whether a drive runs on a server or on a device.
@@ -197,7 +210,7 @@ impl Drive {
             commits: commits.clone(),
             known_time,
             history_ns,
-            views: PastViews::default(),
+            holds: HistoryHolds::default(),
         };
         let unsaved = UnsavedFiles::default();
         let project = ProjectState {
@@ -211,6 +224,7 @@ impl Drive {
             hashes,
             retention,
             past: None,
+            past_views: Mutex::default(),
         };
         Ok(Arc::new(Self { project: Arc::new(project), tree, commits, listing, search }))
     }
@@ -282,7 +296,7 @@ impl Drive {
                 commits: commits.clone(),
                 known_time: server.known_time.clone(),
                 history_ns: self.retention().history_ns().into(),
-                views: PastViews::default(),
+                holds: HistoryHolds::default(),
             },
             deps,
             settings: settings.clone(),
@@ -291,8 +305,14 @@ impl Drive {
             unsaved: UnsavedFiles::default(),
             quota: quota.clone(),
             past: Some((self.clone(), time)),
+            past_views: Mutex::default(),
         };
         Arc::new(Self { project: Arc::new(project), tree, commits, listing, search })
+    }
+
+    /// Returns the open views of this project's past.
+    pub(crate) fn past_views(&self) -> &Mutex<PastViews> {
+        &self.project.past_views
     }
 
     /// Returns the memory budget that the views of the past of all projects share.

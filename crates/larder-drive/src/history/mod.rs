@@ -38,7 +38,6 @@ pub use problems::{Problem, Problems};
 pub use restore::Restored;
 pub use states::RestorePoint;
 pub use undo::{UndoAction, UndoReport, UndoneChange};
-pub(crate) use view::{PastViews, RemovedNamesMemory};
 
 use crate::{Actor, Commits, Drive, Retention, Tree, retry_on_conflict};
 use larder_core::{DrivePath, Error, ErrorKind, Name, Node, NodeId, Result, Timestamp, stop};

@@ -4,7 +4,8 @@
 //! of their own: a file has the mode, owner and mtime that it had last with the content of that time, and
 //! folders and extended attributes are as they are now.
 
-use super::removed_names::RemovedNames;
+use crate::drive::holds::HistoryHold;
+use crate::removed_names::RemovedNames;
 use crate::{Drive, History, is_in_tree};
 use larder_core::{Error, ErrorKind, Location, Name, Node, NodeId, Result, Timestamp, stop};
 use larder_store::catalog::{
@@ -26,7 +27,7 @@ const MAX_CACHED_FILES: usize = 4096;
 /// The catalog of a project as of a past time.
 pub(super) struct PastCatalog {
     present: Arc<Drive>,
-    time: Timestamp,
+    hold: Arc<HistoryHold>,
     removed_names: Arc<RemovedNames>,
     /// The first name and the link count of files with many names.
     link_counts: Mutex<HashMap<NodeId, (Location, u32)>>,
@@ -35,22 +36,22 @@ pub(super) struct PastCatalog {
 }
 
 impl PastCatalog {
-    pub(super) fn new(present: Arc<Drive>, time: Timestamp, removed_names: Arc<RemovedNames>) -> Self {
-        Self { present, time, removed_names, link_counts: Mutex::default(), locks: LockTable::default() }
+    pub(super) fn new(present: Arc<Drive>, hold: Arc<HistoryHold>, removed_names: Arc<RemovedNames>) -> Self {
+        Self { present, hold, removed_names, link_counts: Mutex::default(), locks: LockTable::default() }
     }
 
     fn history(&self) -> History<'_> {
-        History { complete_since: Some(self.time), ..self.present.history() }
+        History { complete_since: Some(self.hold.time), ..self.present.history() }
     }
 
     /// Returns `result`, unless a purge may have removed part of the history while it was being read.
     fn if_complete<T>(&self, result: Result<T>) -> Result<T> {
-        self.present.retention().views().check_complete(self.time).and(result)
+        self.present.retention().holds().check_complete(self.hold.time).and(result)
     }
 
     /// Returns the state of node `id`, if it had the name `at`.
     fn state_at(&self, id: NodeId, at: &Location) -> Result<Option<Node>> {
-        let state = self.history().state_at(at.0, &at.1, self.time)?;
+        let state = self.history().state_at(at.0, &at.1, self.hold.time)?;
         Ok(state.map(|state| state.node).filter(|node| node.id == id))
     }
 
@@ -112,8 +113,8 @@ impl PastCatalog {
 
     /// Limits the times that later changes have set to the time of the view.
     fn with_past_times(&self, node: Node) -> Node {
-        let mtime = if node.is_folder() { node.mtime.min(self.time) } else { node.mtime };
-        Node { mtime, ctime: node.ctime.min(self.time), ..node }
+        let mtime = if node.is_folder() { node.mtime.min(self.hold.time) } else { node.mtime };
+        Node { mtime, ctime: node.ctime.min(self.hold.time), ..node }
     }
 
     fn find_node(&self, id: NodeId) -> Result<Node> {
@@ -129,7 +130,7 @@ impl PastCatalog {
 
     fn find_entry(&self, parent: NodeId, name: &Name) -> Result<Node> {
         self.check_folder(parent)?;
-        let state = self.history().state_at(parent, name, self.time)?;
+        let state = self.history().state_at(parent, name, self.hold.time)?;
         let state = state.ok_or_else(|| Error::not_found(format!("{name} did not exist at that time")))?;
         self.with_links(state.node, (parent, name.clone()))
     }
@@ -140,7 +141,8 @@ impl PastCatalog {
         let mut after = after.cloned();
         // Fill the page, because callers treat a short page as the last one.
         while entries.len() < limit {
-            let page = self.history().list_at(parent, self.time, after.as_ref(), limit.min(PAGE_SIZE))?;
+            let page =
+                self.history().list_at(parent, self.hold.time, after.as_ref(), limit.min(PAGE_SIZE))?;
             for DirEntry { name, node } in page.entries.into_iter().take(limit - entries.len()) {
                 entries.push(DirEntry { node: self.with_links(node, (parent, name.clone()))?, name });
             }
@@ -242,7 +244,7 @@ impl CatalogFeed for PastCatalog {
     }
 
     fn change_tokens(&self, folders: &[NodeId], _: Timestamp) -> Result<Vec<u64>> {
-        Ok(vec![self.time.0.cast_unsigned(); folders.len()])
+        Ok(vec![self.hold.time.0.cast_unsigned(); folders.len()])
     }
 
     larder_store::forward_catalog!(this => this.present.catalog(); latest_cursor);

@@ -56,7 +56,7 @@ enum Phase {
 }
 
 impl RemovedNames {
-    pub(super) fn new(catalog: Arc<dyn Catalog>, clock: Clock, memory: Arc<RemovedNamesMemory>) -> Arc<Self> {
+    pub(crate) fn new(catalog: Arc<dyn Catalog>, clock: Clock, memory: Arc<RemovedNamesMemory>) -> Arc<Self> {
         Arc::new(Self { catalog, clock, memory, size_bytes: AtomicUsize::new(0), index: Mutex::default() })
     }
 
@@ -65,7 +65,7 @@ impl RemovedNames {
     /// # Errors
     /// `Unavailable` while the index is being built, or while other projects need the memory; `Unsupported`
     /// if the project's names alone exceed the memory limit; catalog errors.
-    pub(super) fn of(self: &Arc<Self>, node: NodeId) -> Result<Vec<Location>> {
+    pub(crate) fn of(self: &Arc<Self>, node: NodeId) -> Result<Vec<Location>> {
         let still_indexing = || Error::unavailable("the history is still being indexed");
         let deadline = Instant::now() + INDEXING_TIMEOUT;
         let mut index = lock_index(&self.index, deadline).ok_or_else(still_indexing)?;
