@@ -182,7 +182,8 @@ pub(super) fn lost_objects_are_reported_and_do_not_trap_the_drive() {
         backup(&home, "run");
         backup(&home, "offload");
         let size = |name: &String| objects.body(name).map_or(0, |body| body.len());
-        for name in objects.names("").iter().filter(|name| name.contains("log/") && size(name) > 3 * MIB) {
+        // The size of a part depends on when it was sent, but most of the film is in parts of over 1 MiB.
+        for name in objects.names("").iter().filter(|name| name.contains("log/") && size(name) > MIB) {
             objects.remove(name);
         }
     };
