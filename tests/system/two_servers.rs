@@ -58,7 +58,7 @@ impl Backends {
         let key = OpenOptions::new().create_new(true).write(true).mode(0o600).open(env.path("key"));
         key.and_then(|mut key| key.write_all(key_digits.repeat(32).as_bytes())).expect("the key is written");
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
-        let url = self.database.url().replace('@', ":hidden@");
+        let (env, url) = (env.with_env_var("PGPASSWORD", "hidden"), self.database.url());
         let backup_url = self.bucket.url(prefix);
         let key = env.path("key").display().to_string();
         let line =
