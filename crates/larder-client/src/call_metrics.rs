@@ -114,8 +114,11 @@ impl Origin for CountedOrigin {
         result
     }
 
-    fn file_chunks(&self, wanted: &[FileChunk], on_chunk: ChunkCallback<'_>) -> Result<()> {
-        self.count(Call::Chunks, |origin| origin.file_chunks(wanted, on_chunk))
+    fn file_chunks(&self, wanted: &[FileChunk], cancel: &Cancel, on_chunk: ChunkCallback<'_>) -> Result<()> {
+        let start = Instant::now();
+        let result = self.origin.file_chunks(wanted, cancel, on_chunk);
+        self.record(Call::Chunks, start, result.is_err() && !cancel.is_cancelled());
+        result
     }
 
     fn has_peers(&self) -> bool {

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use http::response::Parts;
 use http::{HeaderValue, StatusCode, Uri, Version, header};
 use larder_core::{ChunkId, DeterministicCipher, Error, NodeId, Result};
-use larder_device_proto::{ABSENT_CHUNK, Cancel, ChunkCallback, MAX_CHUNK_BYTES};
+use larder_device_proto::{ABSENT_CHUNK, Cancel, ChunkCallback, FileChunk, MAX_CHUNK_BYTES};
 use larder_http::client::{CONNECT_TIMEOUT, Stream};
 use parking_lot::Mutex;
 use std::io;
@@ -41,13 +41,15 @@ const BINARY: &str = "application/octet-stream";
 
 type Socket = BufReader<Box<dyn Stream>>;
 
-/// Chunks of one file to fetch.
+/// Chunks to fetch.
 #[derive(Clone, Copy)]
 pub(crate) struct ChunkFetch<'a> {
     pub(crate) file: NodeId,
     pub(crate) ids: &'a [ChunkId],
     /// Cancels the call, and indicates whether an application is waiting for it.
     pub(crate) cancel: &'a Cancel,
+    /// In a request for several files, the chunks that are requested instead of `ids`.
+    pub(crate) file_chunks: Option<&'a [FileChunk]>,
     /// In a focused sync, the body that is sent instead of `ids`, and the number of frames in the response.
     pub(crate) slices: Option<(&'a [u8], usize)>,
     /// For a request to a peer, the timeout and the signal that fires when the peer's access is revoked.
@@ -55,7 +57,23 @@ pub(crate) struct ChunkFetch<'a> {
     pub(crate) peer_timeout: Option<(Duration, &'a Cancel)>,
 }
 
-impl ChunkFetch<'_> {
+impl<'a> ChunkFetch<'a> {
+    /// Describes a request to the server for chunks of one file.
+    pub(crate) fn new(file: NodeId, ids: &'a [ChunkId], cancel: &'a Cancel) -> Self {
+        Self { file, ids, cancel, file_chunks: None, slices: None, peer_timeout: None }
+    }
+
+    /// Returns the request body, and the number of frames in the response.
+    fn encode(&self) -> (Vec<u8>, usize) {
+        if let Some((body, frames)) = self.slices {
+            (body.to_vec(), frames)
+        } else if let Some(chunks) = self.file_chunks {
+            (chunks.iter().flat_map(FileChunk::encode).collect(), chunks.len())
+        } else {
+            (self.ids.iter().flat_map(|id| id.0).collect(), self.ids.len())
+        }
+    }
+
     /// Completes when the request should be aborted.
     async fn cancelled(&self) {
         let Some((timeout, revoked)) = self.peer_timeout else { return self.cancel.cancelled().await };
@@ -172,9 +190,8 @@ impl ApiClient {
     ) -> Result<OpenResponse<'_>> {
         let authorization = self.server.authorization();
         let uri = self.uri(path)?;
-        let ids: Vec<u8> = wanted.ids.iter().flat_map(|id| id.0).collect();
-        let (body, frames) = wanted.slices.unwrap_or((&ids, wanted.ids.len()));
-        let request = self.encode_chunk_request(&uri, &authorization, body)?;
+        let (body, frames) = wanted.encode();
+        let request = self.encode_chunk_request(&uri, &authorization, &body)?;
         self.pacer(Flow::Up, wanted).charge(request.len()).await;
         let (socket, head) = self.send_chunk_request(reusable, &uri, &request).await?;
         let body = Body::new(&head, socket).map_err(|e| self.server.unreachable(e))?;
@@ -189,6 +206,10 @@ impl ApiClient {
         }
         self.record_received();
         for at in 0..frames {
+            if let Some(chunks) = wanted.file_chunks {
+                // Each chunk counts against the limits of its own file.
+                response.pacer = self.pacer(Flow::Down(Some(chunks[at].node)), wanted);
+            }
             let length = response.read_exact(4).await?;
             let length = u32::from_le_bytes(length[..].try_into().expect("four bytes were read"));
             if length != ABSENT_CHUNK

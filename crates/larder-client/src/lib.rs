@@ -35,7 +35,6 @@ mod account;
 mod call_metrics;
 mod chunk_connection;
 mod connection;
-mod file_chunks;
 mod host;
 mod job;
 mod known_hosts;

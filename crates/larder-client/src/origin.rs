@@ -180,7 +180,7 @@ impl Origin for HttpOrigin {
         on_chunk: ChunkCallback<'_>,
     ) -> Result<()> {
         let path = self.path(&format!("/nodes/{file}/chunks"));
-        let wanted = ChunkFetch { file, ids, cancel, slices: None, peer_timeout: None };
+        let wanted = ChunkFetch::new(file, ids, cancel);
         let Self { peers, connection: server, chunk_connections: connections, .. } = self;
         PeerFetch { peers, server, connections, path: &path, wanted }.run(on_chunk)
     }
@@ -191,13 +191,18 @@ impl Origin for HttpOrigin {
 
     fn slices(&self, slices: &WantedSlices<'_>, on_chunk: ChunkCallback<'_>) -> Result<()> {
         let WantedSlices { node: file, missing: ids, cancel, .. } = *slices;
-        let wanted = ChunkFetch { file, ids, cancel, slices: None, peer_timeout: None };
+        let wanted = ChunkFetch::new(file, ids, cancel);
         let Self { peers, connection: server, chunk_connections: connections, .. } = self;
         FocusedSync::new(PeerFetch { peers, server, connections, path: "", wanted }, slices).run(on_chunk)
     }
 
-    fn file_chunks(&self, wanted: &[FileChunk], on_chunk: ChunkCallback<'_>) -> Result<()> {
-        self.fetch_file_chunks(wanted, on_chunk)
+    fn file_chunks(&self, chunks: &[FileChunk], cancel: &Cancel, on_chunk: ChunkCallback<'_>) -> Result<()> {
+        let Some(first) = chunks.first() else { return Ok(()) };
+        let path = self.path("/chunks/read");
+        let ids: Vec<ChunkId> = chunks.iter().map(|chunk| chunk.id).collect();
+        let wanted = ChunkFetch::new(first.node, &ids, cancel);
+        let Self { peers, connection: server, chunk_connections: connections, .. } = self;
+        PeerFetch { peers, server, connections, path: &path, wanted }.run_for_files(chunks, on_chunk)
     }
 
     fn host_names(&self, path: &DrivePath) -> Vec<String> {

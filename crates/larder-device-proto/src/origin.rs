@@ -159,12 +159,17 @@ pub trait Origin: Send + Sync {
     }
 
     /// Like [`Origin::chunks`], but fetches chunks of several files in a single request. The callback also
-    /// receives `None` for any chunk that the server would have to fetch from a host device. Use
-    /// [`Origin::chunks`] for those.
+    /// receives `None` for any chunk that the server would have to fetch from a host device, or that a peer
+    /// may have. Use [`Origin::chunks`] for those.
     ///
     /// # Errors
     /// An error from the callback aborts the call and is returned.
-    fn file_chunks(&self, _wanted: &[FileChunk], _on_chunk: ChunkCallback<'_>) -> Result<()> {
+    fn file_chunks(
+        &self,
+        _wanted: &[FileChunk],
+        _cancel: &Cancel,
+        _on_chunk: ChunkCallback<'_>,
+    ) -> Result<()> {
         Err(Error::unsupported("the server only sends chunks of one file per request"))
     }
 

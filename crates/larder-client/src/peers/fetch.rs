@@ -6,7 +6,7 @@ use super::peer::Peer;
 use crate::chunk_connection::{ChunkConnections, ChunkFetch};
 use crate::connection::ApiClient;
 use larder_core::{ChunkId, Error, ErrorKind, Result};
-use larder_device_proto::ChunkCallback;
+use larder_device_proto::{ChunkCallback, FileChunk};
 use larder_policy::peers::{PartOutcome, SourcePart, WantedChunks};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -84,6 +84,27 @@ impl PeerFetch<'_> {
             Some(error) => Err(error),
             None => Ok(()),
         }
+    }
+
+    /// Fetches chunks of several files, as [`Origin::file_chunks`](larder_device_proto::Origin::file_chunks)
+    /// does. Peers serve one file per request, so the chunks that they may have are left to the caller.
+    pub(crate) fn run_for_files(&self, chunks: &[FileChunk], on_chunk: ChunkCallback<'_>) -> Result<()> {
+        let offers = self.offers()?;
+        let has_only_peers = !offers.is_empty() && !self.peers.is_connected();
+        let mut positions = Vec::new();
+        for at in 0..chunks.len() {
+            if has_only_peers || offers.iter().any(|(_, offer)| offer[at]) {
+                on_chunk(at, None)?;
+            } else {
+                positions.push(at);
+            }
+        }
+        if positions.is_empty() {
+            return Ok(());
+        }
+        let from_server: Vec<FileChunk> = positions.iter().map(|at| chunks[*at]).collect();
+        let wanted = ChunkFetch { file_chunks: Some(&from_server), ..self.wanted };
+        self.fetch_from_server(&wanted, &mut |at, body| on_chunk(positions[at], body))
     }
 
     /// Returns the reachable peers that are not in backoff, and which of the chunks each may have. Waits

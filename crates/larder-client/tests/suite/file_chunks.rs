@@ -2,7 +2,7 @@
 
 use larder_client::{ApiClient, Credentials, HttpOrigin};
 use larder_core::{ChunkId, ErrorKind, NodeId, Result};
-use larder_device_proto::{FileChunk, Origin};
+use larder_device_proto::{Cancel, FileChunk, Origin};
 use std::io::{Read, Write};
 use std::net::TcpListener;
 
@@ -39,7 +39,7 @@ fn fetch_with_frames(frames: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>> {
         let origin = HttpOrigin::new(connection, "home");
         let wanted = [1, 2, 3].map(|node| FileChunk { node: NodeId(node), id: ChunkId([7; 32]) });
         let mut arrived = Vec::new();
-        origin.file_chunks(&wanted, &mut |at, body| {
+        origin.file_chunks(&wanted, &Cancel::new(), &mut |at, body| {
             assert_eq!(at, arrived.len());
             arrived.push(body.map(|body| body.to_vec()));
             Ok(())

@@ -6,6 +6,7 @@ use super::{FetchReason, FetchState};
 use crate::components::jitter;
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ErrorKind, NodeId};
+use larder_device_proto::FileChunk;
 use larder_policy::Tick;
 use larder_policy::plan::{PlannerEvent, RequestFailure, RequestId};
 use larder_store::Lease;
@@ -41,14 +42,14 @@ impl FetchState {
     pub(super) fn run_call(&self, call: &Call) {
         let _span = tracing::debug_span!("fetch", node = %call.file, chunks = call.requests.len()).entered();
         let lease = self.source.should_store(call.file).then(|| self.chunks.lease());
-        let ids: Vec<ChunkId> = call.requests.iter().map(|(_, id)| *id).collect();
+        let ids: Vec<ChunkId> = call.requests.iter().map(|(_, chunk)| chunk.id).collect();
         let mut unstored = UnstoredChunks::default();
         let mut last_arrival = None;
         let mut on_chunk = |index: usize, body| {
             let Some(body) = self.verify(call, index, body) else { return Ok(()) };
-            let (request, id) = call.requests[index];
+            let (request, FileChunk { node, id }) = call.requests[index];
             self.prefetch_buffer.insert_unstored(id, body.clone());
-            self.deliver(call.file, &id, &body, lease.is_some());
+            self.deliver(node, &id, &body, lease.is_some());
             unstored.requests.push(request);
             unstored.chunks.push((id, body));
             let is_quick = self.expects_quick_arrival(&mut last_arrival);
@@ -59,14 +60,23 @@ impl FetchState {
         };
         let result = if call.is_focused {
             self.fetch_slices(call, &ids, &mut on_chunk)
+        } else if call.is_shared
+            && let Some(server) = self.source.server()
+        {
+            let wanted: Vec<FileChunk> = call.requests.iter().map(|(_, chunk)| *chunk).collect();
+            server.file_chunks(&wanted, &call.cancel, &mut on_chunk)
         } else {
             self.source.chunks(call.file, &ids, &call.cancel, &mut on_chunk)
         };
         self.store(call.file, lease.as_ref(), unstored);
-        if call.is_focused {
-            self.requeue_remaining(call, result);
-        } else if let Err(error) = result {
-            self.fail_remaining(&call.requests, &error);
+        match result {
+            Err(error) if call.is_focused => {
+                tracing::debug!(%error, "focused sync failed");
+                self.requeue_remaining(call);
+            }
+            Err(error) => self.fail_remaining(call, &error),
+            Ok(()) if call.is_focused || call.is_shared => self.requeue_remaining(call),
+            Ok(()) => {}
         }
     }
 
@@ -84,14 +94,16 @@ impl FetchState {
     /// Verifies the chunk body received for entry `index` of a call. Reports a corrupt or missing body to the
     /// planner as a failure.
     fn verify(&self, call: &Call, index: usize, body: Option<Bytes>) -> Option<Bytes> {
-        let (request, id) = call.requests[index];
+        let (request, FileChunk { node, id }) = call.requests[index];
         let (failure, error) = match body {
             Some(body) if ChunkId::from_body(&body) == id => return Some(body),
             Some(_) => {
                 let error = Error::corrupt(format!("the server sent wrong content for chunk {id}"));
-                tracing::warn!(node = %call.file, %error, "received wrong content; retrying");
+                tracing::warn!(%node, %error, "received wrong content; retrying");
                 (RequestFailure::HashMismatch, error)
             }
+            // Another device may have the chunk, which a call for this file alone will find.
+            None if call.is_shared => return None,
             None => (RequestFailure::Rejected(ErrorKind::Conflict), chunk_gone_error(&id)),
         };
         let mut scheduler = self.scheduler.lock();
@@ -152,8 +164,20 @@ impl FetchState {
         self.callback(&mut scheduler);
     }
 
+    /// Hands the requests that a call did not satisfy back to the planner, which requests them file by file.
+    fn requeue_remaining(&self, call: &Call) {
+        let mut scheduler = self.scheduler.lock();
+        // Iterate in reverse, because each request goes to the front of the queue.
+        for (request, _) in call.requests.iter().rev() {
+            if scheduler.close_request(*request) {
+                scheduler.dispatch(self.now(), PlannerEvent::Requeued(*request));
+            }
+        }
+        self.pump(&mut scheduler, None);
+    }
+
     /// Fails the requests that had not been satisfied yet when their call failed.
-    fn fail_remaining(&self, requests: &[(RequestId, ChunkId)], error: &Error) {
+    fn fail_remaining(&self, call: &Call, error: &Error) {
         let failure = match error.kind() {
             ErrorKind::Unavailable if self.source.is_multi_host() || error.is_hosted_elsewhere() => {
                 RequestFailure::HostUnreachable
@@ -162,6 +186,8 @@ impl FetchState {
             | ErrorKind::RateLimited
             | ErrorKind::OutOfMemory
             | ErrorKind::Internal => RequestFailure::Unavailable { retry_after: error.retry_after() },
+            // The error may concern only one of the files.
+            _ if call.is_shared => return self.requeue_remaining(call),
             ErrorKind::Corrupt => RequestFailure::HashMismatch,
             kind => RequestFailure::Rejected(kind),
         };
@@ -169,10 +195,10 @@ impl FetchState {
         let jitter = jitter(self.random);
         let now = self.now();
         let mut scheduler = self.scheduler.lock();
-        let unsatisfied = requests.iter().filter(|(request, _)| scheduler.close_request(*request));
+        let unsatisfied = call.requests.iter().filter(|(request, _)| scheduler.close_request(*request));
         let unsatisfied: Vec<_> = unsatisfied.copied().collect();
         let is_unreachable = error.is_hosted_elsewhere() && !self.source.is_multi_host();
-        for (request, id) in &unsatisfied {
+        for (request, FileChunk { id, .. }) in &unsatisfied {
             tracing::debug!(chunk = %id, %error, "failed to fetch a chunk");
             scheduler.readers.record_failure(id, is_unreachable);
             scheduler.dispatch(now, PlannerEvent::Failed(*request, failure, jitter));

@@ -12,7 +12,6 @@ use super::{FetchState, Fetcher};
 use larder_core::{ChunkId, ManifestRoot, PageWalk, Result};
 use larder_device_proto::{ChunkCallback, MAX_FETCH_CHUNKS, SliceCipher, SliceRequest, WantedSlices};
 use larder_policy::peers::BloomFilter;
-use larder_policy::plan::PlannerEvent;
 use std::collections::HashSet;
 
 impl Fetcher {
@@ -62,21 +61,6 @@ impl FetchState {
             cancel: &call.cancel,
         };
         peers.slices(&wanted, on_chunk)
-    }
-
-    /// Hands the requests that a focused sync did not satisfy back to the planner.
-    pub(super) fn requeue_remaining(&self, call: &Call, outcome: Result<()>) {
-        if let Err(error) = outcome {
-            tracing::debug!(%error, "failed to fetch a chunk");
-        }
-        let mut scheduler = self.scheduler.lock();
-        // Iterate in reverse, because each request goes to the front of the queue.
-        for (request, _) in call.requests.iter().rev() {
-            if scheduler.close_request(*request) {
-                scheduler.dispatch(self.now(), PlannerEvent::Requeued(*request));
-            }
-        }
-        self.pump(&mut scheduler, None);
     }
 
     /// Returns the distinct chunks listed in the locally available manifest pages, stopping once the Bloom

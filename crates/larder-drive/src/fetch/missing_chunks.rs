@@ -33,6 +33,8 @@ pub(crate) type Chunks = Vec<(ChunkId, u32)>;
 pub(crate) struct MissingChunks {
     /// The file whose content contains the chunks.
     pub(crate) file: NodeId,
+    /// The size of the file, if it is known.
+    pub(crate) file_bytes: Option<u64>,
     pub(crate) chunks: Chunks,
     /// The chunks that will probably be read next.
     pub(crate) upcoming: Chunks,
@@ -42,7 +44,7 @@ pub(crate) struct MissingChunks {
 impl MissingChunks {
     /// Describes a read by this process itself.
     pub(crate) fn new(file: NodeId, chunks: Chunks) -> Self {
-        Self { file, chunks, upcoming: Vec::new(), context: ReadContext::default() }
+        Self { file, file_bytes: None, chunks, upcoming: Vec::new(), context: ReadContext::default() }
     }
 }
 
@@ -52,6 +54,7 @@ struct AdmittedRead<'a> {
     /// When the read fails if chunks are still missing.
     deadline: Tick,
     chunks: Chunks,
+    may_share_call: bool,
     callback: ReadCallback,
 }
 
@@ -70,7 +73,14 @@ impl Fetcher {
         match shared.admit(&mut scheduler, process) {
             Ok((process, deadline)) => {
                 let reader = Reader { file: missing.file, context: missing.context, process };
-                let read = AdmittedRead { reader: &reader, deadline, chunks: missing.chunks, callback };
+                let may_share_call = missing.file_bytes.is_some_and(|bytes| shared.may_share_call(bytes));
+                let read = AdmittedRead {
+                    reader: &reader,
+                    deadline,
+                    chunks: missing.chunks,
+                    may_share_call,
+                    callback,
+                };
                 shared.begin_read(&mut scheduler, read);
                 shared.begin_prefetch(&mut scheduler, reader, upcoming);
             }
@@ -187,7 +197,7 @@ impl FetchState {
     }
 
     fn begin_read(&self, scheduler: &mut Scheduler, read: AdmittedRead<'_>) {
-        let AdmittedRead { reader, deadline, mut chunks, callback } = read;
+        let AdmittedRead { reader, deadline, mut chunks, may_share_call, callback } = read;
         let now = self.now();
         let mut bodies = ChunkBodies::new();
         // Some chunks may have arrived since the caller checked.
@@ -210,6 +220,7 @@ impl FetchState {
             job: scheduler.new_job(),
             urgency: Urgency::Reader,
             file: reader.file,
+            may_share_call,
             chunks,
             already_local: Amount::default(),
             // The planner keeps the job beyond the deadline, so that late chunks are there for the next read.
@@ -240,6 +251,7 @@ impl FetchState {
             job: scheduler.new_job(),
             urgency: Urgency::Readahead,
             file: reader.file,
+            may_share_call: false,
             chunks: upcoming,
             already_local: Amount::default(),
             deadline: Some(now.after(PREFETCH_TIMEOUT)),

@@ -56,9 +56,9 @@ use crate::{Clock, DriveDeps, Stoppable, Worker};
 use causes::Causes;
 use idle_threads::IdleThreads;
 use larder_core::{Error, Result, Stop};
-use larder_device_proto::Origin;
+use larder_device_proto::{MAX_FETCH_CHUNKS, Origin};
 use larder_policy::Tick;
-use larder_policy::plan::MAX_IN_FLIGHT;
+use larder_policy::plan::{MAX_IN_FLIGHT, MAX_SHARED_CALL_CHUNKS};
 use larder_store::{Catalog, ChunkStore};
 use parking_lot::{Condvar, Mutex, RwLock};
 use prefetch_buffer::PrefetchBuffer;
@@ -71,6 +71,10 @@ use std::time::{Duration, Instant};
 
 /// Number of chunks requested in one call (about 8 MiB).
 const CHUNKS_PER_CALL: usize = 32;
+/// Files up to this size share calls. A larger file is worth a request of its own, which can be paused and
+/// canceled without affecting other files.
+const MAX_SHARED_FILE_BYTES: u64 = 256 << 10;
+const _: () = assert!(MAX_SHARED_CALL_CHUNKS <= MAX_FETCH_CHUNKS);
 /// Number of connections opened at startup. The first read of a large file needs two, because it requests
 /// data while the manifest is still being stored.
 const WARM_CONNECTIONS: usize = 2;
@@ -199,6 +203,11 @@ impl FetchState {
     /// Returns the time in the planner's unit.
     fn now(&self) -> Tick {
         Tick(u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX))
+    }
+
+    /// Returns true if a file of this size may be fetched in one call with other files.
+    fn may_share_call(&self, file_bytes: u64) -> bool {
+        file_bytes <= MAX_SHARED_FILE_BYTES && self.source.server().is_some()
     }
 
     fn instant(&self, tick: Tick) -> Instant {

@@ -98,6 +98,8 @@ impl FetchState {
             job,
             urgency,
             file: id,
+            // A file with its own rate limit would slow down the others.
+            may_share_call: request.limit_bytes_per_s.is_none() && self.may_share_call(scan.total.bytes),
             chunks: scan.missing,
             already_local: scan.local,
             deadline: None,

@@ -3,8 +3,8 @@
 use super::readers::Readers;
 use super::requested_files::RequestedFiles;
 use super::{CHUNKS_PER_CALL, FetchSettings, FetchState};
-use larder_core::{ChunkId, Error, NodeId, Result};
-use larder_device_proto::Cancel;
+use larder_core::{Error, NodeId, Result};
+use larder_device_proto::{Cancel, FileChunk};
 use larder_policy::plan::{
     ChunkRequest, JobId, Planner, PlannerAction, PlannerEvent, PlannerSettings, RequestId, TransferRequest,
     Urgency,
@@ -46,8 +46,11 @@ pub(super) type SchedulerGuard<'a> = MutexGuard<'a, Scheduler>;
 /// Chunks to request in one call.
 pub(super) struct Call {
     call_id: RequestId,
+    /// The file of the first chunk.
     pub(super) file: NodeId,
-    pub(super) requests: Vec<(RequestId, ChunkId)>,
+    pub(super) requests: Vec<(RequestId, FileChunk)>,
+    /// True if the chunks belong to more than one file.
+    pub(super) is_shared: bool,
     pub(super) cancel: Cancel,
     /// True if this call is a focused sync for a requested file's missing chunks.
     pub(super) is_focused: bool,
@@ -153,12 +156,23 @@ impl Scheduler {
         if has_reader(urgency) {
             cancel.mark_urgent();
         }
+        let chunk = FileChunk { node: file, id: chunk };
         match self.ready_calls.back_mut().filter(|call| call.call_id == call_id) {
-            Some(call) => call.requests.push((id, chunk)),
+            Some(call) => {
+                call.requests.push((id, chunk));
+                call.is_shared |= file != call.file;
+            }
             None => {
                 let requests = vec![(id, chunk)];
                 let cancel = cancel.clone();
-                self.ready_calls.push_back(Call { call_id, file, requests, cancel, is_focused: is_grouped });
+                self.ready_calls.push_back(Call {
+                    call_id,
+                    file,
+                    requests,
+                    is_shared: false,
+                    cancel,
+                    is_focused: is_grouped,
+                });
             }
         }
     }

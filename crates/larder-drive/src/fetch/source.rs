@@ -21,6 +21,12 @@ pub trait ChunkSource: Send + Sync {
         on_chunk: ChunkCallback<'_>,
     ) -> Result<()>;
 
+    /// Returns the server, if this source is a device's server. Only a server sends chunks of several files
+    /// in one response.
+    fn server(&self) -> Option<&dyn Origin> {
+        None
+    }
+
     /// Returns the client that fetches chunks from peers on the local network, if any peers are known. Never
     /// blocks.
     fn peer_origin(&self) -> Option<&dyn Origin> {
@@ -89,6 +95,10 @@ impl ChunkSource for ServerChunks {
         on_chunk: ChunkCallback<'_>,
     ) -> Result<()> {
         self.0.chunks(file, ids, cancel, on_chunk)
+    }
+
+    fn server(&self) -> Option<&dyn Origin> {
+        Some(&*self.0)
     }
 
     fn peer_origin(&self) -> Option<&dyn Origin> {

@@ -29,6 +29,7 @@ pub struct PartialRead {
     file: Arc<WorkingFile>,
     /// The node whose id must be used to request the chunks from the server.
     node: NodeId,
+    file_bytes: u64,
     parts: Vec<ReadPart>,
     missing: Chunks,
     upcoming: Chunks,
@@ -101,7 +102,8 @@ impl PartialRead {
         let drive = self.file.shared.drive.clone();
         let chunks = std::mem::take(&mut self.missing);
         let upcoming = std::mem::take(&mut self.upcoming);
-        let missing_chunks = MissingChunks { file: self.node, chunks, upcoming, context };
+        let missing_chunks =
+            MissingChunks { file: self.node, file_bytes: Some(self.file_bytes), chunks, upcoming, context };
         let finish =
             move |bodies: Result<ChunkBodies>| callback(bodies.and_then(|bodies| self.finish(&bodies)));
         let fetch =
@@ -137,6 +139,7 @@ impl WorkingFile {
         };
         let missing_chunks = |node| MissingChunks {
             file: node,
+            file_bytes: Some(read.file_bytes),
             chunks: chunks.clone(),
             upcoming: read.upcoming.clone(),
             context,
@@ -186,11 +189,13 @@ impl WorkingFile {
         let upcoming = if should_prefetch { self.upcoming(&data, offset..end) } else { Chunks::new() };
         let file = self.clone();
         let lease = data.lease.clone();
+        let file_bytes = data.size;
         drop(data);
         let parts = Vec::with_capacity(fragments.len() + 2);
         let mut read = PartialRead {
             file,
             node: self.source_node(),
+            file_bytes,
             parts,
             missing: Chunks::new(),
             upcoming,

@@ -16,6 +16,7 @@ mod remote;
 mod removed;
 mod replaced;
 mod rewritten;
+mod small_files;
 mod threads;
 mod unsaved;
 mod world;

@@ -2,7 +2,7 @@
 //! awaiting a retry, or in a request.
 
 use super::class::Class;
-use super::messages::JobId;
+use super::messages::{JobId, TransferRequest};
 use crate::Tick;
 use larder_core::{ChunkId, NodeId};
 use std::collections::HashMap;
@@ -41,6 +41,8 @@ pub(super) struct Chunk {
     pub(super) was_preempted: bool,
     /// Whether the chunk's next request belongs to a call with no size limit.
     pub(super) is_grouped: bool,
+    /// Whether the chunk may be requested together with chunks of other files.
+    pub(super) may_share_call: bool,
     /// A less urgent chunk has arrived while this one was in flight.
     pub(super) was_overtaken: bool,
     pub(super) wanted_by: JobList,
@@ -126,7 +128,8 @@ impl ChunkSlab {
     }
 
     /// Records that `job` wants the chunk. Returns the chunk's slot, or `None` if the job already wants it.
-    pub(super) fn add_job(&mut self, id: ChunkId, size_bytes: u32, file: NodeId, job: JobId) -> Option<u32> {
+    pub(super) fn add_job(&mut self, id: ChunkId, size_bytes: u32, request: &TransferRequest) -> Option<u32> {
+        let TransferRequest { job, file, may_share_call, .. } = *request;
         if let Some(slot) = self.slot(&id) {
             let jobs = &mut self.get_mut(slot).wanted_by;
             // A job adds all its chunks before the next job does, so if this job is in the list, it is the
@@ -147,6 +150,7 @@ impl ChunkSlab {
             hash_mismatches: 0,
             was_preempted: false,
             is_grouped: false,
+            may_share_call,
             was_overtaken: false,
             wanted_by: JobList::One(job),
         };

@@ -1,6 +1,7 @@
 //! Tracks queued chunks and in-flight requests, and decides when another request may start. Jobs are tracked
 //! in `planner`.
 
+use super::MAX_SHARED_CALL_CHUNKS;
 use super::chunk::{Chunk, ChunkSlab, Stage};
 use super::class::Class;
 use super::concurrency_window::{ConcurrencyWindow, MAX_IN_FLIGHT};
@@ -10,9 +11,13 @@ use super::queue::Queues;
 use super::request_budget::RequestBudget;
 use super::server_backoff::{FailedRequest, ServerBackoff};
 use crate::{Tick, retry};
-use larder_core::NodeId;
+use larder_core::{NodeId, chunker};
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
+
+/// After this many failures, a chunk no longer shares calls. A chunk that the server cannot read cuts its
+/// response short every time, and must not hold up the other files.
+const MAX_SHARED_FAILURES: u32 = 2;
 
 /// Which requests may start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,9 +59,45 @@ pub(super) struct InFlight {
 struct OpenBatch {
     call_id: RequestId,
     class: Class,
-    file: NodeId,
+    kind: CallKind,
     chunks: usize,
-    is_grouped: bool,
+    bytes: usize,
+}
+
+/// Which chunks a call may contain.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CallKind {
+    /// A single chunk. One bad chunk can fail a whole call, so requesting it alone lets the others through.
+    Alone,
+    /// A limited number of chunks of one file.
+    File(NodeId),
+    /// Any number of chunks of one file.
+    Grouped(NodeId),
+    /// Chunks of several files.
+    Shared,
+}
+
+impl CallKind {
+    fn of(chunk: &Chunk) -> Self {
+        if chunk.hash_mismatches > 0 {
+            CallKind::Alone
+        } else if chunk.is_grouped {
+            CallKind::Grouped(chunk.file)
+        } else if chunk.may_share_call && chunk.failures < MAX_SHARED_FAILURES {
+            CallKind::Shared
+        } else {
+            CallKind::File(chunk.file)
+        }
+    }
+
+    fn max_chunks(self, batch_size: usize) -> usize {
+        match self {
+            CallKind::Alone => 1,
+            CallKind::File(_) => batch_size,
+            CallKind::Grouped(_) => usize::MAX,
+            CallKind::Shared => MAX_SHARED_CALL_CHUNKS,
+        }
+    }
 }
 
 /// The chunks that jobs want, and the requests for them.
@@ -287,16 +328,19 @@ impl Dispatcher {
     pub(super) fn start(&mut self, now: Tick, batch_size: usize) -> Option<ChunkRequest> {
         let open_batch = self.open_batch.take();
         let (class, slot) = self.queues.first()?;
-        let file = self.chunks.get(slot).file;
-        // One bad chunk can fail a whole call. Requesting it alone lets the other chunks through.
-        let is_alone = self.chunks.get(slot).hash_mismatches > 0;
-        let is_grouped = self.chunks.get(slot).is_grouped;
-        let fits_call =
-            |call: &OpenBatch| (call.class, call.file, call.is_grouped) == (class, file, is_grouped);
-        let open_call = open_batch
-            .filter(|call| !is_alone && fits_call(call) && (is_grouped || call.chunks < batch_size));
-        let may_start = match open_call {
+        let Chunk { file, size_bytes, is_grouped, .. } = *self.chunks.get(slot);
+        let kind = CallKind::of(self.chunks.get(slot));
+        let open_call = open_batch.filter(|call| {
+            (call.class, call.kind) == (class, kind) && call.chunks < kind.max_chunks(batch_size)
+        });
+        let may_start = match &open_call {
             Some(_) if is_grouped => !self.must_wait(slot),
+            // Together, these small files delay other work no more than a single chunk would.
+            Some(call)
+                if kind == CallKind::Shared && call.bytes + size_bytes as usize <= chunker::AVG_BYTES =>
+            {
+                true
+            }
             Some(_) => self.budget.can_extend_call(self.bytes_ahead_of(class)) && !self.must_wait(slot),
             None => self.earliest_start(class, slot)? <= now,
         };
@@ -309,10 +353,11 @@ impl Dispatcher {
         }
         let id = self.next_request;
         self.next_request = RequestId(id.0 + 1);
-        let mut call = open_call.unwrap_or(OpenBatch { call_id: id, class, file, chunks: 0, is_grouped });
+        let mut call = open_call.unwrap_or(OpenBatch { call_id: id, class, kind, chunks: 0, bytes: 0 });
         call.chunks += 1;
+        call.bytes += size_bytes as usize;
         let call_id = call.call_id;
-        self.open_batch = Some(call).filter(|_| !is_alone);
+        self.open_batch = Some(call);
         self.queues.unlink(class, slot);
         let chunk = self.chunks.get_mut(slot);
         chunk.stage = Stage::InFlight;
@@ -412,6 +457,7 @@ impl Dispatcher {
     /// Puts the chunk of a request back at the front of its queue.
     pub(super) fn requeue(&mut self, request: RequestId) {
         if let Some(flight) = self.remove_request(|flight| flight.request == request) {
+            self.chunks.get_mut(flight.slot).may_share_call = false;
             self.queue(flight.slot, Queues::push_front);
         }
     }

@@ -54,8 +54,10 @@ pub struct TransferRequest {
     pub job: JobId,
     /// The urgency of the job.
     pub urgency: Urgency,
-    /// The file that contains the chunks. Each call to the server covers a single file.
+    /// The file that contains the chunks.
     pub file: NodeId,
+    /// Whether the chunks may be requested in one call with the chunks of other files.
+    pub may_share_call: bool,
     /// The chunks to fetch, in order, with their sizes in bytes. Omit chunks that are already stored locally,
     /// and count them in `already_local` instead. Duplicates are fetched once, and holes are ignored.
     pub chunks: Vec<(ChunkId, u32)>,
@@ -97,7 +99,7 @@ pub enum PlannerEvent {
     /// The request failed. The number is random jitter, from 0 to `u32::MAX`.
     Failed(RequestId, RequestFailure, u32),
     /// The request got no response, but this does not count as a failure. The chunk returns to the front of
-    /// its queue.
+    /// its queue, and no longer shares calls with other files.
     Requeued(RequestId),
     /// The server is unreachable or must not be contacted. No requests start until [`PlannerEvent::Online`].
     Offline,
@@ -154,8 +156,8 @@ pub struct ChunkRequest {
     /// A file that contains the chunk.
     pub file: NodeId,
     /// Identifies the call that this request belongs to by the id of the call's first request, which is
-    /// either this request or an earlier one for the same file. A call is complete once all of its requests
-    /// have received a response or been abandoned.
+    /// either this request or an earlier one. A call is complete once all of its requests have
+    /// received a response or been abandoned.
     pub call_id: RequestId,
     /// Whether the request belongs to the call created by [`PlannerEvent::Group`].
     pub is_grouped: bool,
@@ -199,8 +201,7 @@ pub struct PlannerSettings {
     pub pause_blocks_readers: bool,
     /// The default timeout for Reader jobs that have no deadline.
     pub reader_timeout: Duration,
-    /// Maximum number of chunks per call. A call batches chunks of the same file that are adjacent in the
-    /// queue.
+    /// Maximum number of chunks in a call for a single file.
     pub batch_size: usize,
 }
 

@@ -12,7 +12,8 @@
 //! Readers.
 //!
 //! A *call* requests one chunk, or several chunks of one file that are adjacent in the queue
-//! ([`PlannerSettings::batch_size`]). Each chunk in a call is started, completed and abandoned individually.
+//! ([`PlannerSettings::batch_size`]). Small files share calls ([`TransferRequest::may_share_call`]), so that
+//! they do not cost a round trip each. Each chunk in a call is started, completed and abandoned individually.
 //! The bytes in flight are limited to about one second's worth (`request_budget`). If they would still delay
 //! a more urgent chunk on a slow connection, all but one of the less urgent chunks are abandoned
 //! (`preemption`).
@@ -48,6 +49,8 @@ pub use planner::Planner;
 
 /// Maximum number of wanted chunks. This is 256 GiB at the mean chunk size, and takes about 170 MB of memory.
 pub const MAX_CHUNKS: usize = 1 << 20;
+/// Maximum number of chunks in a call that several files share.
+pub const MAX_SHARED_CALL_CHUNKS: usize = 256;
 /// Maximum number of active jobs.
 pub const MAX_JOBS: usize = 100_000;
 /// Headroom beyond [`MAX_JOBS`] and [`MAX_CHUNKS`] that is reserved for application reads, so that a long

@@ -30,6 +30,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 ///     job: JobId(1),
 ///     urgency: Urgency::Reader,
 ///     file: NodeId(7),
+///     may_share_call: true,
 ///     chunks: vec![(ChunkId::from_body(b"hello"), 5)],
 ///     already_local: Amount::default(),
 ///     deadline: None,
@@ -172,7 +173,7 @@ impl Planner {
     }
 
     fn add_job(&mut self, transfer: TransferRequest) -> Result<()> {
-        let TransferRequest { job: id, urgency, file, chunks, already_local, deadline, ttl } = transfer;
+        let TransferRequest { job: id, urgency, ref chunks, already_local, deadline, ttl, .. } = transfer;
         if self.jobs.contains_key(&id) {
             return Err(Error::exists(format!("transfer {} already exists", id.0)));
         }
@@ -197,8 +198,8 @@ impl Planner {
             speed: Speed::default(),
         };
         job.apply_reader_deadline(self.now, &self.settings);
-        for (chunk, size_bytes) in chunks.into_iter().filter(|(chunk, _)| !chunk.is_hole()) {
-            if let Some(slot) = dispatcher.chunks.add_job(chunk, size_bytes, file, id) {
+        for (chunk, size_bytes) in chunks.iter().copied().filter(|(chunk, _)| !chunk.is_hole()) {
+            if let Some(slot) = dispatcher.chunks.add_job(chunk, size_bytes, &transfer) {
                 dispatcher.raise_class(slot, job.class, self.now, &mut self.pending_actions);
                 let size_bytes = u64::from(dispatcher.chunks.get(slot).size_bytes);
                 job.total = job.total.plus(Amount { bytes: size_bytes, chunks: 1 });

@@ -369,7 +369,7 @@ impl Round<'_> {
         }
         let mut chunks = HashMap::new();
         for wanted in wanted.chunks(MAX_FETCH_CHUNKS) {
-            let fetched = self.origin.file_chunks(wanted, &mut |index, body| {
+            let fetched = self.origin.file_chunks(wanted, &Cancel::new(), &mut |index, body| {
                 let Some(body) = body else { return Ok(()) };
                 let id = wanted[index].id;
                 // A device that publishes a file could declare short chunks and send long ones to exhaust our

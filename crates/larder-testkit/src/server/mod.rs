@@ -262,10 +262,18 @@ impl Origin for Server {
     fn file_chunks(
         &self,
         wanted: &[FileChunk],
+        cancel: &larder_device_proto::Cancel,
         on_chunk: &mut dyn FnMut(usize, Option<bytes::Bytes>) -> Result<()>,
     ) -> Result<()> {
         let ids: Vec<ChunkId> = wanted.iter().map(|chunk| chunk.id).collect();
-        self.chunks(ROOT, &ids, &larder_device_proto::Cancel::new(), on_chunk)
+        if ids.len() > MAX_FETCH_CHUNKS {
+            return Err(Error::invalid("too many chunks in one request"));
+        }
+        // These chunks stand for device-hosted content, which needs a request for its own file.
+        let chunk_files = self.chunk_files.lock().clone();
+        self.chunks.send(&ids, cancel, &mut |index, body| {
+            on_chunk(index, body.filter(|_| !chunk_files.contains_key(&ids[index])))
+        })
     }
 
     fn received_counter(&self) -> u64 {

@@ -13,7 +13,7 @@ mod claims;
 pub use availability::AvailabilityEstimator;
 
 use super::tree::is_concurrent_change;
-use crate::fetch::{self, ChunkSource, Chunks, Fetcher, MissingChunks, ReadContext};
+use crate::fetch::{self, ChunkSource, Chunks, Fetcher, MissingChunks};
 use crate::{DriveDeps, retry_on_conflict};
 use bytes::Bytes;
 use larder_core::{
@@ -231,8 +231,7 @@ impl HostedContents {
         };
         let chunks = deduplicate(&missing);
         // The request filters out chunks that are already local.
-        let wanted =
-            MissingChunks { file, chunks, upcoming: deduplicate(upcoming), context: ReadContext::default() };
+        let wanted = MissingChunks { upcoming: deduplicate(upcoming), ..MissingChunks::new(file, chunks) };
         fetcher.request(wanted, Box::new(move |bodies| on_done(bodies.map(drop))));
         true
     }

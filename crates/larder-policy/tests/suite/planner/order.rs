@@ -3,8 +3,8 @@
 use super::world::{SIZE_BYTES, World, chunk, number, requested, transfer};
 use larder_core::{ChunkId, ErrorKind, NodeId};
 use larder_policy::plan::{
-    JobId, JobOutcome, MAX_CHUNKS, MAX_IN_FLIGHT, Planner, PlannerAction, PlannerEvent, PlannerSettings,
-    RequestId, TransferRequest, URGENT_HEADROOM, Urgency,
+    ChunkRequest, JobId, JobOutcome, MAX_CHUNKS, MAX_IN_FLIGHT, Planner, PlannerAction, PlannerEvent,
+    PlannerSettings, RequestFailure, RequestId, TransferRequest, URGENT_HEADROOM, Urgency,
 };
 use larder_policy::{Amount, Tick, TransferScope, TransferState};
 use std::collections::VecDeque;
@@ -114,6 +114,46 @@ fn chunks_of_one_file_share_a_call() {
     assert_eq!(world.started_chunks(), [30]);
     world.handle(PlannerEvent::Arrived(started[2].id));
     assert_eq!(world.started_chunks(), [13, 14, 15]);
+}
+
+/// Requests `count` files of one small chunk each.
+fn request_small_files(world: &mut World, count: u32) {
+    for number in 0..count {
+        world.handle(PlannerEvent::TransferRequest(TransferRequest {
+            file: NodeId(number.into()),
+            may_share_call: true,
+            chunks: vec![(chunk(number), 1000)],
+            ..transfer(number.into(), Urgency::Pin, [])
+        }));
+    }
+}
+
+fn call_lengths(started: &[ChunkRequest]) -> Vec<usize> {
+    started.chunk_by(|a, b| a.call_id == b.call_id).map(<[_]>::len).collect()
+}
+
+#[test]
+fn small_files_share_calls() {
+    let mut world = World::new();
+    request_small_files(&mut world, 600);
+    let started = world.started();
+    assert_eq!(call_lengths(&started), [256, 256, 88]);
+    assert!(started.iter().all(|request| request.file.0 == u64::from(number(request.chunk))));
+}
+
+#[test]
+fn files_stop_sharing_a_call_that_keeps_failing() {
+    let mut world = World::new();
+    request_small_files(&mut world, 3);
+    for _ in 0..2 {
+        let started = world.started();
+        assert_eq!(call_lengths(&started), [3]);
+        for request in started {
+            world.fail(request.id, RequestFailure::HostUnreachable, 0);
+        }
+        world.pass(Duration::from_secs(60));
+    }
+    assert_eq!(call_lengths(&world.started()), [1, 1, 1]);
 }
 
 #[test]

@@ -31,6 +31,7 @@ pub fn transfer(job: u64, urgency: Urgency, chunks: impl IntoIterator<Item = u32
         job: JobId(job),
         urgency,
         file: NodeId(1),
+        may_share_call: false,
         chunks: chunks.into_iter().map(|number| (chunk(number), SIZE_BYTES)).collect(),
         already_local: Amount::default(),
         deadline: None,

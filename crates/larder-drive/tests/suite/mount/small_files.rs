@@ -1,0 +1,135 @@
+//! Tests that work on many remote files costs far fewer requests than there are files.
+
+use super::name;
+use super::world::{RDONLY, ROOT, noise};
+use larder_core::{ChunkId, Manifest, NodeContent, NodeId, NodeKind, Timestamp};
+use larder_device_proto::RulesRecord;
+use larder_drive::fetch::{FetchCommand, FetchSettings};
+use larder_drive::{
+    Actor, Clock, Drive, DriveDeps, DriveSettings, Fetcher, FilteredCatalog, Frontend, Mount, Placements,
+};
+use larder_policy::TransferScope;
+use larder_policy::plan::Priority;
+use larder_store::catalog::NewNode;
+use larder_store::memory::{MemoryChunks, MemoryKv};
+use larder_store::{Catalog, Commit, Durability, KvCatalog, Op};
+use larder_testkit::Server;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const FILE_BYTES: usize = 5000;
+
+fn wait_until(expectation: &str, is_met: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !is_met() {
+        assert!(Instant::now() < deadline, "timed out waiting until {expectation}");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+/// A device that knows the files `0000.txt`, `0001.txt` and so on, but has none of their content.
+struct Device {
+    server: Arc<Server>,
+    drive: Arc<Drive>,
+    mount: Mount,
+    files: Vec<NodeId>,
+    /// The only chunk of each file.
+    chunks: Vec<ChunkId>,
+}
+
+impl Device {
+    fn new(count: u64, rules: &str) -> Self {
+        let server = Server::new();
+        let clock = Clock::manual(Timestamp(1));
+        let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
+        let (mut files, mut chunks, mut ops) = (Vec::new(), Vec::new(), Vec::new());
+        for number in 0..count {
+            let chunk = server.chunks.add(noise(number, FILE_BYTES).into());
+            let mut manifest = Manifest::default();
+            manifest.push(chunk, FILE_BYTES as u64);
+            let content = NodeContent::File(manifest.to_root(|_, _| Ok(())).expect("the manifest is valid"));
+            let id = catalog.new_id().expect("an id is reserved");
+            let kind = NodeKind::File;
+            let node = NewNode { id, kind, mode: 0o644, uid: 0, gid: 0, content, mtime: None, draft: false };
+            ops.push(Op::Create { parent: ROOT, name: name(&format!("{number:04}.txt")), node: node.into() });
+            files.push(id);
+            chunks.push(chunk);
+        }
+        catalog.commit(Commit::new(clock.now(), ops, Durability::Process)).expect("the files are created");
+
+        let rules = RulesRecord { text: rules.to_owned(), ..RulesRecord::default() };
+        let placements = Arc::new(Placements::fixed(rules));
+        let catalog = Arc::new(FilteredCatalog::new(Arc::new(catalog), placements.clone()));
+        let deps = DriveDeps {
+            chunks: Arc::new(MemoryChunks::default()),
+            catalog,
+            clock,
+            random: |bytes| bytes.fill(7),
+        };
+        let settings = FetchSettings { deadline: Duration::from_secs(60), pause_blocks_readers: false };
+        let fetcher = Fetcher::start(server.clone(), &deps, settings).expect("the threads start");
+        let drive =
+            Drive::open_remote(deps, DriveSettings::default(), fetcher, placements).expect("the drive opens");
+        Self { server, mount: drive.mount(), drive, files, chunks }
+    }
+
+    fn fetcher(&self) -> &Fetcher {
+        self.drive.fetcher().expect("a device has a fetcher")
+    }
+
+    fn command(&self, command: FetchCommand) {
+        self.fetcher().command(command, TransferScope::All).expect("the command succeeds");
+    }
+
+    /// Reads a file and checks its content.
+    fn read(&self, number: usize) {
+        let actor = Actor::new(Frontend::Mount, 0, 0, "");
+        let handle = self.mount.open(&actor, self.files[number], RDONLY).expect("the file opens");
+        let content = self.mount.read(handle, 0, FILE_BYTES).expect("the file is read").concat();
+        assert!(content == noise(number as u64, FILE_BYTES));
+        self.mount.release(handle).expect("the file closes");
+    }
+
+    /// Fetches all files. They are queued during a pause, so that the calls do not depend on timing.
+    fn fetch_all(&self, limit_bytes_per_s: Option<u64>) {
+        let fetcher = self.fetcher();
+        self.command(FetchCommand::Pause);
+        let priority = Priority::new(5).expect("the priority is valid");
+        fetcher.request_files(ROOT, priority, None, limit_bytes_per_s).expect("the files are requested");
+        wait_until("all files are queued", || fetcher.counts().queued_chunks == self.files.len());
+        self.command(FetchCommand::Resume);
+        wait_until("all files are fetched", || fetcher.unfinished().is_empty());
+        assert_eq!(self.stored_count(), self.files.len());
+    }
+
+    fn stored_count(&self) -> usize {
+        self.chunks.len() - self.drive.chunks().missing(&self.chunks).expect("the index is readable").len()
+    }
+
+    fn call_lengths(&self) -> Vec<usize> {
+        self.server.chunks.calls().iter().map(Vec::len).collect()
+    }
+}
+
+#[test]
+fn requested_files_share_a_call() {
+    let device = Device::new(200, "");
+    device.fetch_all(None);
+    (0..200).for_each(|number| device.read(number));
+    assert_eq!(device.call_lengths(), [200]);
+}
+
+#[test]
+fn a_file_that_a_shared_call_leaves_out_is_requested_alone() {
+    let device = Device::new(20, "");
+    device.server.chunk_files.lock().extend([7, 8].map(|at| (device.chunks[at], device.files[at])));
+    device.fetch_all(None);
+    assert_eq!(device.call_lengths(), [20, 1, 1]);
+}
+
+#[test]
+fn files_with_their_own_rate_limit_do_not_share_calls() {
+    let device = Device::new(3, "");
+    device.fetch_all(Some(100_000));
+    assert_eq!(device.call_lengths(), [1, 1, 1]);
+}
