@@ -52,6 +52,7 @@ mod speed;
 pub mod tick;
 pub mod timetable;
 pub mod transfer;
+pub mod tree_prefetch;
 mod weekly_window;
 pub mod window_rates;
 

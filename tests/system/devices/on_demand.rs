@@ -60,6 +60,23 @@ fn lists_all_files_but_fetches_only_what_is_read() {
 }
 
 #[test]
+fn a_tree_of_small_files_takes_far_fewer_requests_than_files() {
+    let Some(world) = RemoteWorld::new() else { return };
+    let paths: Vec<String> = (0..400).map(|number| format!("{}/{number:03}", number / 50)).collect();
+    (0..8).for_each(|folder| world.send("MKCOL", &folder.to_string(), &[]));
+    paths.iter().for_each(|path| world.put(path, path.as_bytes()));
+    let device = world.mount();
+    assert!(paths.iter().all(|path| world.file(path).exists()));
+    let before = world.proxy.requests();
+    for path in &paths {
+        assert_eq!(world.read(path).expect("the file is read"), path.as_bytes());
+    }
+    let requests = world.proxy.requests() - before;
+    assert!(requests <= 100, "{requests} requests for 400 files");
+    world.shut_down(device);
+}
+
+#[test]
 fn reading_the_start_of_a_100_gb_file_fetches_little() {
     let Some(world) = RemoteWorld::in_own_network() else { return };
     // The file repeats the same 25 MiB, but each page of its manifest starts with a different chunk.

@@ -123,6 +123,11 @@ impl Metrics {
             let help = "Chunks that are queued or being fetched from the server";
             gauge(registry, "fetch_queue_chunks", help, fetches.queued_chunks as u64);
             counter(registry, "fetched_bytes", "Bytes of content received", fetches.received_bytes);
+            let prefetch = fetches.prefetch;
+            counter(registry, "prefetch_bytes", "Bytes of files prefetched", prefetch.received_bytes);
+            counter(registry, "prefetch_used_bytes", "Prefetched bytes that were read", prefetch.used_bytes);
+            let help = "Prefetched bytes that were dropped unread";
+            counter(registry, "prefetch_wasted_bytes", help, prefetch.wasted_bytes);
         }
         let help = "Lost connections to the server";
         counter(registry, "server_disconnects", help, session.disconnects());

@@ -48,6 +48,9 @@ impl FetchState {
         let mut on_chunk = |index: usize, body| {
             let Some(body) = self.verify(call, index, body) else { return Ok(()) };
             let (request, FileChunk { node, id }) = call.requests[index];
+            if call.is_guess && self.hold_guess(call.requests[index], &body) {
+                return Ok(());
+            }
             self.prefetch_buffer.insert_unstored(id, body.clone());
             self.deliver(node, &id, &body, lease.is_some());
             unstored.requests.push(request);
@@ -78,6 +81,27 @@ impl FetchState {
             Ok(()) if call.is_focused || call.is_shared => self.requeue_remaining(call),
             Ok(()) => {}
         }
+    }
+
+    /// Keeps a guessed chunk in memory instead of storing it. Returns false if the chunk has turned out to be
+    /// needed since it was requested.
+    fn hold_guess(&self, (request, chunk): (RequestId, FileChunk), body: &Bytes) -> bool {
+        let mut scheduler = self.scheduler.lock();
+        if scheduler.planner.is_needed(&chunk.id) {
+            self.prefetch_buffer.count_awaited_guess(body.len());
+            return false;
+        }
+        self.prefetch_buffer.add_guess(&chunk.id, body);
+        let reader = scheduler.guesses.deliver(&chunk.id, body, self.read_deadline());
+        let reason =
+            FetchReason::new(&scheduler.requested, chunk.node, reader.and_then(|reader| reader.process));
+        self.causes.lock().record(chunk.node, reason, body.len() as u64, self.clock.now());
+        let is_in_flight = scheduler.close_request(request);
+        let event =
+            if is_in_flight { PlannerEvent::Arrived(request) } else { PlannerEvent::Stored(chunk.id) };
+        scheduler.dispatch(self.now(), event);
+        self.pump(&mut scheduler, None);
+        true
     }
 
     /// Records the arrival of a chunk. Returns true if the next one will probably follow quickly.

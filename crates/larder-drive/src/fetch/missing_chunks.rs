@@ -18,7 +18,7 @@ use std::time::Duration;
 /// Maximum number of chunks fetched ahead at a time; hints beyond it are dropped.
 const MAX_PREFETCH_CHUNKS: usize = 1024;
 /// Deadline for fetching a chunk that no application is waiting for.
-const PREFETCH_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const PREFETCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a read that is retried after it failed because a machine was unreachable. The chunk is
 /// requested again within [`MAX_URGENT_DELAY`], so this is long enough for it to arrive if that machine is
 /// back.
@@ -130,18 +130,25 @@ impl Fetcher {
 
     /// Returns a recently fetched chunk if it is still in memory, and marks `bytes` of it as read.
     pub(crate) fn take_fetched(&self, id: &ChunkId, bytes: usize) -> Option<Bytes> {
-        self.shared.prefetch_buffer.take(id, bytes)
+        self.shared.take_fetched(id, bytes)
     }
 }
 
 impl FetchState {
+    fn take_fetched(&self, id: &ChunkId, bytes: usize) -> Option<Bytes> {
+        if self.prefetch_buffer.use_guess(id) {
+            self.prefetch_queue.wake();
+        }
+        self.prefetch_buffer.take(id, bytes)
+    }
+
     /// Checks that the reading process may trigger downloads, and returns the process if it is known.
     ///
     /// # Errors
     /// `Denied` if the process is a file indexer, such as a desktop search service, which may only read local
     /// chunks. Indexers treat this error as an unreadable file and move on. A "try again" error would make
     /// some of them retry immediately, and an I/O error would alarm users.
-    fn permitted_reader(&self, context: ReadContext) -> Result<Option<Arc<ReadingProcess>>> {
+    pub(super) fn permitted_reader(&self, context: ReadContext) -> Result<Option<Arc<ReadingProcess>>> {
         let Some(process) = context.process() else { return Ok(None) };
         if process.is_one_of(&self.indexers.read()) {
             return Err(Error::denied(format!(
@@ -202,7 +209,7 @@ impl FetchState {
         let mut bodies = ChunkBodies::new();
         // Some chunks may have arrived since the caller checked.
         chunks.retain(|(id, _)| {
-            let body = self.prefetch_buffer.take(id, 0);
+            let body = self.take_fetched(id, 0);
             let is_missing = body.is_none();
             bodies.extend(body.map(|body| (*id, body)));
             is_missing
@@ -240,7 +247,7 @@ impl FetchState {
     }
 
     fn begin_prefetch(&self, scheduler: &mut Scheduler, reader: Reader, mut upcoming: Chunks) {
-        upcoming.retain(|(id, _)| self.prefetch_buffer.take(id, 0).is_none());
+        upcoming.retain(|(id, _)| !self.prefetch_buffer.contains(id));
         upcoming.truncate(MAX_PREFETCH_CHUNKS.saturating_sub(scheduler.readers.prefetching_chunks()));
         if upcoming.is_empty() || scheduler.blocks_readers(reader.file) {
             return;

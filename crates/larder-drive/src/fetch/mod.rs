@@ -8,7 +8,7 @@
 //! - `scheduler` owns the planner, `idle_threads` picks the worker for the next call, and `calls` executes
 //!   it.
 //! - `missing_chunks` starts reads, `readers` tracks waiting reads, and `prefetch_buffer` holds prefetched
-//!   chunks until they are read.
+//!   chunks until they are read. `prefetcher` fetches the files that a program will probably read next.
 //! - `requested_files` tracks the state of each requested file. `commands` applies user commands to it,
 //!   `planner_feed` passes missing chunks to the planner, `progress` reports progress, and `records` persists
 //!   the requests.
@@ -31,6 +31,7 @@ mod network_mode;
 mod pinned_files;
 mod planner_feed;
 mod prefetch_buffer;
+mod prefetcher;
 mod progress;
 mod readers;
 mod reading_process;
@@ -44,6 +45,7 @@ pub use causes::{Cause, FetchReason};
 pub use commands::{FetchCommand, FetchSummary, MAX_REQUESTED_FILES, SendingSchedule};
 pub(crate) use missing_chunks::{Chunks, MissingChunks};
 pub use pinned_files::PinOutcome;
+pub use prefetch_buffer::PrefetchCounts;
 pub use progress::{FetchCounts, FetchReport, FileFetch};
 pub(crate) use readers::ChunkBodies;
 pub use reading_process::{INDEXERS, ProcessLookup, ReadContext, ReadingProcess};
@@ -62,6 +64,7 @@ use larder_policy::plan::{MAX_IN_FLIGHT, MAX_SHARED_CALL_CHUNKS};
 use larder_store::{Catalog, ChunkStore};
 use parking_lot::{Condvar, Mutex, RwLock};
 use prefetch_buffer::PrefetchBuffer;
+use prefetcher::PrefetchQueue;
 use records::RecordWriter;
 use scheduler::Scheduler;
 use source::ServerChunks;
@@ -98,6 +101,7 @@ struct FetchState {
     source: Arc<dyn ChunkSource>,
     chunks: Arc<dyn ChunkStore>,
     prefetch_buffer: PrefetchBuffer,
+    prefetch_queue: PrefetchQueue,
     /// Number of consecutive chunks that arrived in quick succession.
     quick_arrivals: AtomicU32,
     catalog: Arc<dyn Catalog>,
@@ -141,6 +145,7 @@ impl Fetcher {
             source,
             chunks: deps.chunks.clone(),
             prefetch_buffer: PrefetchBuffer::default(),
+            prefetch_queue: PrefetchQueue::default(),
             quick_arrivals: AtomicU32::new(0),
             catalog: deps.catalog.clone(),
             clock: deps.clock.clone(),
@@ -157,7 +162,7 @@ impl Fetcher {
             feed_cv: Condvar::new(),
             shutdown: Stop::new(),
         });
-        let mut workers = Vec::with_capacity(MAX_IN_FLIGHT + 2);
+        let mut workers = Vec::new();
         for number in 0..MAX_IN_FLIGHT {
             let run = move |state: &FetchState| {
                 if number < WARM_CONNECTIONS {
@@ -169,6 +174,9 @@ impl Fetcher {
         }
         workers.push(Worker::spawn("larder-fetch-time", &shared, FetchState::run_timers)?);
         workers.push(Worker::spawn("larder-fetch-feed", &shared, FetchState::run_feed)?);
+        if shared.source.server().is_some() {
+            workers.push(Worker::spawn("larder-prefetch", &shared, FetchState::run_prefetcher)?);
+        }
         Ok(Self { shared, _workers: workers })
     }
 
@@ -193,6 +201,7 @@ impl Stoppable for FetchState {
         self.source.shut_down();
         self.shutdown.set();
         self.idle_workers.wake_all();
+        self.prefetch_queue.wake();
         for condvar in [&self.timer_cv, &self.feed_cv] {
             condvar.notify_all();
         }

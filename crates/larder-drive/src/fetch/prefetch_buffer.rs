@@ -11,16 +11,40 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 /// Buffer capacity in bytes, enough for the readahead of four sequential readers. The oldest chunks are
 /// evicted first and must then be read from disk.
 const CAPACITY_BYTES: usize = 32 << 20;
+/// Buffer capacity in chunks, which bounds the overhead of tiny files.
+const MAX_CHUNKS: usize = 16_384;
 /// Number of fully read chunks to retain. They serve reads that found a chunk missing just before it arrived.
 const MAX_CONSUMED_CHUNKS: usize = 8;
 
+/// What became of the chunks that were prefetched on a guess, since startup. Bytes that are neither used nor
+/// wasted are still in memory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PrefetchCounts {
+    /// Bytes received.
+    pub received_bytes: u64,
+    /// Bytes that turned out to be needed.
+    pub used_bytes: u64,
+    /// Bytes that were dropped without having been read.
+    pub wasted_bytes: u64,
+}
+
 /// Chunks that have arrived and that readers still need.
 #[derive(Default)]
-pub(super) struct PrefetchBuffer {
-    buffered: Mutex<BufferedChunks>,
-    /// Chunks that are not stored yet, about 1 MiB per call. They already count as local, because an
-    /// application may have read them.
-    unstored: Mutex<Vec<(ChunkId, Bytes)>>,
+pub(super) struct PrefetchBuffer(Mutex<BufferState>);
+
+#[derive(Default)]
+struct BufferState {
+    buffered: BufferedChunks,
+    /// Chunks that are not stored yet: about 1 MiB per call, plus the used guesses. They already count as
+    /// local, because an application may have read them.
+    unstored: HashMap<ChunkId, Bytes>,
+    /// Chunks of files that nobody has opened yet. They have their own capacity, so that they never displace
+    /// the readahead of an open file.
+    guesses: BufferedChunks,
+    /// Guesses that have been read, and now have to be stored.
+    used_guesses: Vec<(ChunkId, Bytes)>,
+    guessed_bytes: u64,
+    used_bytes: u64,
 }
 
 #[derive(Default)]
@@ -43,63 +67,119 @@ impl PrefetchBuffer {
     /// Adds a chunk of which readers still need `unread_bytes`. Pass `usize::MAX` to keep the chunk until it
     /// is evicted for space.
     pub(super) fn add(&self, id: &ChunkId, body: &Bytes, unread_bytes: usize) {
-        let state = &mut *self.buffered.lock();
-        if state.chunks.contains_key(id) {
-            return;
-        }
-        let sequence = state.next_sequence;
-        state.next_sequence += 1;
-        state.bytes += body.len();
-        state.by_sequence.insert(sequence, *id);
-        state.chunks.insert(*id, Chunk { body: body.clone(), sequence, unread_bytes });
-        while state.bytes > CAPACITY_BYTES
-            && let Some((_, oldest)) = state.by_sequence.pop_first()
-        {
-            state.remove(&oldest);
-        }
-        if unread_bytes == 0 {
-            state.mark_consumed(id);
-        }
+        self.0.lock().buffered.add(id, body, unread_bytes);
     }
 
-    /// Returns a chunk and marks up to `bytes` of it as read.
+    /// Returns a chunk and marks up to `bytes` of it as read. For a guessed chunk, call
+    /// [`PrefetchBuffer::use_guess`] first.
     pub(super) fn take(&self, id: &ChunkId, bytes: usize) -> Option<Bytes> {
+        let mut state = self.0.lock();
         // Also check the unstored chunks, because the buffer may have evicted a chunk that is still waiting
         // for its batch to be stored. That wait can be long if the server stalls.
-        self.take_buffered(id, bytes).or_else(|| {
-            let unstored = self.unstored.lock();
-            unstored.iter().find(|(other, _)| other == id).map(|(_, body)| body.clone())
-        })
+        state.buffered.take(id, bytes).or_else(|| state.unstored.get(id).cloned())
+    }
+
+    pub(super) fn contains(&self, id: &ChunkId) -> bool {
+        let state = self.0.lock();
+        state.buffered.chunks.contains_key(id)
+            || state.unstored.contains_key(id)
+            || state.guesses.chunks.contains_key(id)
     }
 
     /// Retains a chunk, regardless of capacity, until [`PrefetchBuffer::remove_unstored`] is called.
     pub(super) fn insert_unstored(&self, id: ChunkId, body: Bytes) {
-        self.unstored.lock().push((id, body));
+        let mut state = self.0.lock();
+        state.guesses.remove(&id);
+        state.unstored.insert(id, body);
     }
 
     pub(super) fn remove_unstored(&self, id: &ChunkId) {
-        self.unstored.lock().retain(|(other, _)| other != id);
+        self.0.lock().unstored.remove(id);
     }
 
     /// Returns the chunks that have arrived and are not stored yet.
     pub(super) fn unstored(&self) -> Vec<ChunkId> {
-        self.unstored.lock().iter().map(|(id, _)| *id).collect()
+        self.0.lock().unstored.keys().copied().collect()
     }
 
-    fn take_buffered(&self, id: &ChunkId, bytes: usize) -> Option<Bytes> {
-        let state = &mut *self.buffered.lock();
-        let chunk = state.chunks.get_mut(id)?;
-        let body = chunk.body.clone();
-        let was_unread = chunk.unread_bytes > 0;
-        chunk.unread_bytes = chunk.unread_bytes.saturating_sub(bytes.min(body.len()));
-        if was_unread && chunk.unread_bytes == 0 {
-            state.mark_consumed(id);
-        }
-        Some(body)
+    /// Adds a chunk that was prefetched on a guess.
+    pub(super) fn add_guess(&self, id: &ChunkId, body: &Bytes) {
+        let mut state = self.0.lock();
+        state.guessed_bytes += body.len() as u64;
+        state.guesses.add(id, body, usize::MAX);
+    }
+
+    /// Counts a guessed chunk that was already needed when it arrived.
+    pub(super) fn count_awaited_guess(&self, bytes: usize) {
+        let mut state = self.0.lock();
+        state.guessed_bytes += bytes as u64;
+        state.used_bytes += bytes as u64;
+    }
+
+    pub(super) fn is_guessed(&self, id: &ChunkId) -> bool {
+        self.0.lock().guesses.chunks.contains_key(id)
+    }
+
+    /// Turns a guess into an ordinary unstored chunk. Returns false if the chunk is not a guess.
+    pub(super) fn use_guess(&self, id: &ChunkId) -> bool {
+        let mut state = self.0.lock();
+        let Some(body) = state.guesses.remove(id) else { return false };
+        state.used_bytes += body.len() as u64;
+        state.buffered.add(id, &body, body.len());
+        state.unstored.insert(*id, body.clone());
+        state.used_guesses.push((*id, body));
+        true
+    }
+
+    /// Returns the guesses that were used since the last call. The caller stores them, and then calls
+    /// [`PrefetchBuffer::remove_unstored`].
+    pub(super) fn take_used_guesses(&self) -> Vec<(ChunkId, Bytes)> {
+        std::mem::take(&mut self.0.lock().used_guesses)
+    }
+
+    /// Frees the memory of all unused guesses.
+    pub(super) fn drop_guesses(&self) {
+        self.0.lock().guesses = BufferedChunks::default();
+    }
+
+    pub(super) fn counts(&self) -> PrefetchCounts {
+        let state = self.0.lock();
+        let wasted_bytes = state.guessed_bytes - state.used_bytes - state.guesses.bytes as u64;
+        PrefetchCounts { received_bytes: state.guessed_bytes, used_bytes: state.used_bytes, wasted_bytes }
     }
 }
 
 impl BufferedChunks {
+    fn add(&mut self, id: &ChunkId, body: &Bytes, unread_bytes: usize) {
+        if self.chunks.contains_key(id) {
+            return;
+        }
+        let sequence = self.next_sequence;
+        self.next_sequence += 1;
+        self.bytes += body.len();
+        self.by_sequence.insert(sequence, *id);
+        self.chunks.insert(*id, Chunk { body: body.clone(), sequence, unread_bytes });
+        while (self.bytes > CAPACITY_BYTES || self.chunks.len() > MAX_CHUNKS)
+            && let Some((_, oldest)) = self.by_sequence.pop_first()
+        {
+            self.remove(&oldest);
+        }
+        if unread_bytes == 0 {
+            self.mark_consumed(id);
+        }
+    }
+
+    fn take(&mut self, id: &ChunkId, bytes: usize) -> Option<Bytes> {
+        let chunk = self.chunks.get_mut(id)?;
+        let body = chunk.body.clone();
+        let was_unread = chunk.unread_bytes > 0;
+        chunk.unread_bytes = chunk.unread_bytes.saturating_sub(bytes.min(body.len()));
+        if was_unread && chunk.unread_bytes == 0 {
+            self.mark_consumed(id);
+        }
+        Some(body)
+    }
+
     fn mark_consumed(&mut self, id: &ChunkId) {
         self.consumed.push_back(*id);
         if self.consumed.len() > MAX_CONSUMED_CHUNKS
@@ -109,11 +189,11 @@ impl BufferedChunks {
         }
     }
 
-    fn remove(&mut self, id: &ChunkId) {
-        if let Some(chunk) = self.chunks.remove(id) {
-            self.by_sequence.remove(&chunk.sequence);
-            self.bytes -= chunk.body.len();
-        }
+    fn remove(&mut self, id: &ChunkId) -> Option<Bytes> {
+        let chunk = self.chunks.remove(id)?;
+        self.by_sequence.remove(&chunk.sequence);
+        self.bytes -= chunk.body.len();
+        Some(chunk.body)
     }
 }
 
@@ -137,10 +217,10 @@ mod tests {
         }
         let is_buffered = |(id, _): &&(ChunkId, Bytes)| buffer.take(id, 0).is_some();
         assert_eq!(chunks.iter().filter(is_buffered).count(), MAX_CONSUMED_CHUNKS);
-        assert_eq!(buffer.buffered.lock().bytes, MAX_CONSUMED_CHUNKS * 1000);
+        assert_eq!(buffer.0.lock().buffered.bytes, MAX_CONSUMED_CHUNKS * 1000);
         (100..200).map(|number| chunk(number, 1000)).for_each(|(id, body)| buffer.add(&id, &body, 0));
         assert_eq!(
-            buffer.buffered.lock().bytes,
+            buffer.0.lock().buffered.bytes,
             MAX_CONSUMED_CHUNKS * 1000,
             "chunks that no reader needs are evicted first"
         );
@@ -157,11 +237,27 @@ mod tests {
     }
 
     #[test]
+    fn guesses_displace_only_guesses_and_are_then_counted_as_wasted() {
+        let buffer = PrefetchBuffer::default();
+        let chunks: Vec<_> = (0..=40).map(|number| chunk(number, 1 << 20)).collect();
+        buffer.add(&chunks[0].0, &chunks[0].1, 1 << 20);
+        chunks[1..].iter().for_each(|(id, body)| buffer.add_guess(id, body));
+        assert!(buffer.contains(&chunks[0].0));
+        assert!(buffer.use_guess(&chunks[40].0) && !buffer.use_guess(&chunks[1].0));
+        assert_eq!(
+            buffer.counts(),
+            PrefetchCounts { received_bytes: 40 << 20, used_bytes: 1 << 20, wasted_bytes: 8 << 20 }
+        );
+        buffer.drop_guesses();
+        assert_eq!(buffer.counts().wasted_bytes, 39 << 20);
+    }
+
+    #[test]
     fn memory_for_unread_chunks_is_bounded() {
         let buffer = PrefetchBuffer::default();
         let chunks: Vec<_> = (0..40).map(|number| chunk(number, 1 << 20)).collect();
         chunks.iter().for_each(|(id, body)| buffer.add(id, body, body.len()));
-        let state = buffer.buffered.lock();
+        let state = &buffer.0.lock().buffered;
         assert_eq!((state.bytes, state.chunks.len(), state.by_sequence.len()), (CAPACITY_BYTES, 32, 32));
         assert!(!state.chunks.contains_key(&chunks[7].0) && state.chunks.contains_key(&chunks[8].0));
     }

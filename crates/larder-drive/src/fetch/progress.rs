@@ -3,6 +3,7 @@
 
 use super::Fetcher;
 use super::commands::is_at_or_below;
+use super::prefetch_buffer::PrefetchCounts;
 use super::records::PauseFlags;
 use super::requested_files::{Phase, RequestedFile};
 use super::scheduler::Scheduler;
@@ -47,13 +48,21 @@ pub struct FetchCounts {
     pub queued_chunks: usize,
     /// Bytes of chunks received since startup.
     pub received_bytes: u64,
+    /// What became of the files that were prefetched on a guess.
+    pub prefetch: PrefetchCounts,
 }
 
 impl Fetcher {
     /// Returns how much is queued, and how much has arrived.
     pub fn counts(&self) -> FetchCounts {
         let queued_chunks = self.shared.scheduler.lock().planner.stats().chunks;
-        FetchCounts { queued_chunks, received_bytes: self.shared.causes.lock().received_bytes }
+        let received_bytes = self.shared.causes.lock().received_bytes;
+        FetchCounts { queued_chunks, received_bytes, prefetch: self.shared.prefetch_buffer.counts() }
+    }
+
+    /// Returns true if no chunk is being fetched, and the reads so far will not cause any more prefetching.
+    pub fn is_idle(&self) -> bool {
+        self.shared.prefetch_queue.is_idle() && self.counts().queued_chunks == 0
     }
 
     /// Reports on the requested files at or below `root`.

@@ -23,6 +23,8 @@ const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct Scheduler {
     pub(super) planner: Planner,
     pub(super) readers: Readers,
+    /// The files that are being prefetched on a guess, and the programs expected to read them.
+    pub(super) guesses: Readers,
     pub(super) requested: RequestedFiles,
     /// The current settings.
     pub(super) settings: FetchSettings,
@@ -51,6 +53,8 @@ pub(super) struct Call {
     pub(super) requests: Vec<(RequestId, FileChunk)>,
     /// True if the chunks belong to more than one file.
     pub(super) is_shared: bool,
+    /// True if the chunks were requested on a guess.
+    pub(super) is_guess: bool,
     pub(super) cancel: Cancel,
     /// True if this call is a focused sync for a requested file's missing chunks.
     pub(super) is_focused: bool,
@@ -61,6 +65,7 @@ impl Scheduler {
         let mut scheduler = Self {
             planner: Planner::new(PlannerSettings::default()),
             readers: Readers::default(),
+            guesses: Readers::default(),
             requested,
             settings,
             next_job: 0,
@@ -170,6 +175,7 @@ impl Scheduler {
                     file,
                     requests,
                     is_shared: false,
+                    is_guess: urgency == Urgency::Prefetch,
                     cancel,
                     is_focused: is_grouped,
                 });
@@ -225,6 +231,7 @@ impl FetchState {
                 PlannerAction::Abandon(request) => _ = scheduler.close_request(request),
                 PlannerAction::Finished(job, outcome) => {
                     if !scheduler.readers.finish_job(job, outcome, cause)
+                        && !scheduler.guesses.finish_job(job, outcome, cause)
                         && scheduler.requested.finish_job(job, outcome, cause, now)
                     {
                         self.feed_cv.notify_one();

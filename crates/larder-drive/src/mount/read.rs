@@ -132,7 +132,7 @@ impl PartialRead {
 impl WorkingFile {
     fn read(self: &Arc<Self>, range: Range<u64>, context: ReadContext) -> Result<Vec<Bytes>> {
         let data = self.lock_range_with_context(&range, context)?;
-        let mut read = self.gather(data, range)?;
+        let mut read = self.gather(data, range, context)?;
         let chunks = std::mem::take(&mut read.missing);
         let Some(fetcher) = self.shared.drive.contents().fetcher().filter(|_| !chunks.is_empty()) else {
             return self.complete(read, context);
@@ -150,7 +150,7 @@ impl WorkingFile {
 
     fn start_read(self: &Arc<Self>, range: Range<u64>, context: ReadContext) -> Result<StartedRead> {
         let Some(data) = self.try_lock_range(&range)? else { return Ok(StartedRead::Blocked) };
-        let read = self.gather(data, range)?;
+        let read = self.gather(data, range, context)?;
         if read.missing.is_empty() {
             return self.complete(read, context).map(StartedRead::Done);
         }
@@ -170,7 +170,12 @@ impl WorkingFile {
 
     /// Collects the locally available parts of a range whose manifest pages are loaded. Each chunk is looked
     /// up only once.
-    fn gather(self: &Arc<Self>, data: OpenFileGuard<'_>, range: Range<u64>) -> Result<PartialRead> {
+    fn gather(
+        self: &Arc<Self>,
+        data: OpenFileGuard<'_>,
+        range: Range<u64>,
+        context: ReadContext,
+    ) -> Result<PartialRead> {
         let offset = range.start;
         let end = data.size.min(range.end);
         let mut fragments = Vec::new();
@@ -201,6 +206,10 @@ impl WorkingFile {
             upcoming,
             _lease: lease,
         };
+        let fetcher = self.shared.drive.contents().fetcher();
+        let was_guessed = fetcher.is_some_and(|fetcher| {
+            fragments.iter().filter_map(|fragment| fragment.chunk()).any(|id| fetcher.is_guessed(&id))
+        });
         let mut staged = staged.into_iter();
         for fragment in fragments {
             match fragment.backing {
@@ -215,6 +224,12 @@ impl WorkingFile {
             }
         }
         read.parts.extend(tail.into_iter().filter(|bytes| !bytes.is_empty()).map(ReadPart::Bytes));
+        let is_remote = was_guessed || !read.missing.is_empty();
+        if let Some(fetcher) = fetcher
+            && self.read_progress.lock().record(end.saturating_sub(offset), file_bytes, is_remote)
+        {
+            fetcher.record_file_read(read.node, context);
+        }
         Ok(read)
     }
 

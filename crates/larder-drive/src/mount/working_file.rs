@@ -15,6 +15,7 @@ use crate::drive::temp_file::StagingDir;
 use crate::{Actor, Drive, SnapshotPin, WriteGuard};
 use larder_core::{Error, ErrorKind, Node, NodeId, Result, existing};
 use larder_policy::ReadAhead;
+use larder_policy::tree_prefetch::ReadProgress;
 use larder_store::Lease;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::ops::Range;
@@ -91,6 +92,8 @@ pub(super) struct WorkingFile {
     pub pin: Mutex<SnapshotPin>,
     /// The readahead window of sequential reads.
     pub read_ahead: Mutex<ReadAhead>,
+    /// Decides when the file counts as read, for prefetching its neighbors.
+    pub read_progress: Mutex<ReadProgress>,
 }
 
 /// The result of refreshing an open file against the catalog.
@@ -127,6 +130,7 @@ impl WorkingFile {
             writers: AtomicUsize::new(0),
             retries: AtomicUsize::new(0),
             read_ahead: Mutex::default(),
+            read_progress: Mutex::default(),
             pin: Mutex::new(pin),
             shared,
         }

@@ -2,8 +2,8 @@
 
 use super::messages::{Priority, Urgency};
 
-/// The number of classes: Reader, Readahead, the ten priorities of user requests, and Pin.
-pub(super) const CLASS_COUNT: usize = 13;
+/// The number of classes: Reader, Readahead, Prefetch, the ten priorities of user requests, and Pin.
+pub(super) const CLASS_COUNT: usize = 14;
 
 /// An urgency as the index of a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,13 +14,16 @@ impl Class {
     pub(super) const READER: Class = Class(0);
     /// Chunks that applications will probably read next.
     pub(super) const READAHEAD: Class = Class(1);
+    /// Files that applications will probably open next.
+    pub(super) const PREFETCH: Class = Class(2);
     const PIN: u8 = CLASS_COUNT as u8 - 1;
 
     pub(super) fn from_urgency(urgency: Urgency) -> Self {
         Class(match urgency {
             Urgency::Reader => 0,
             Urgency::Readahead => 1,
-            Urgency::Requested(priority) => 12 - priority.number(),
+            Urgency::Prefetch => 2,
+            Urgency::Requested(priority) => 13 - priority.number(),
             Urgency::Pin => Self::PIN,
         })
     }
@@ -38,8 +41,9 @@ impl Class {
         match self.0 {
             0 => Urgency::Reader,
             1 => Urgency::Readahead,
-            requested @ 2..=11 => {
-                Urgency::Requested(Priority::new(12 - requested).expect("2 to 11 are priorities 10 to 1"))
+            2 => Urgency::Prefetch,
+            requested @ 3..=12 => {
+                Urgency::Requested(Priority::new(13 - requested).expect("3 to 12 are priorities 10 to 1"))
             }
             _ => Urgency::Pin,
         }
@@ -49,7 +53,7 @@ impl Class {
 #[test]
 fn classes_are_ordered_by_urgency() {
     let requested = |number| Urgency::Requested(Priority::new(number).expect("the priority is valid"));
-    let order = [Urgency::Reader, Urgency::Readahead]
+    let order = [Urgency::Reader, Urgency::Readahead, Urgency::Prefetch]
         .into_iter()
         .chain((1..=10).rev().map(requested))
         .chain([Urgency::Pin]);

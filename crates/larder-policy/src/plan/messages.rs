@@ -39,8 +39,10 @@ impl Priority {
 pub enum Urgency {
     /// An application is blocked in a read.
     Reader,
-    /// Prefetch for a sequential reader.
+    /// A sequential reader will probably need this part of its file next.
     Readahead,
+    /// An application will probably open this file next.
+    Prefetch,
     /// A user requested the file.
     Requested(Priority),
     /// A rule pins the file to this device.

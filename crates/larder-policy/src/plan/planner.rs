@@ -161,6 +161,14 @@ impl Planner {
         Some(job.progress(state, now.max(self.now)))
     }
 
+    /// Returns true if a job other than a [`Urgency::Prefetch`] wants the chunk.
+    pub fn is_needed(&self, id: &ChunkId) -> bool {
+        let chunks = &self.dispatcher.chunks;
+        let Some(slot) = chunks.slot(id) else { return false };
+        let mut jobs = chunks.get(slot).wanted_by.jobs().iter().filter_map(|job| self.jobs.get(job));
+        jobs.any(|job| job.class != Class::PREFETCH)
+    }
+
     /// Returns counts of jobs, chunks and calls.
     pub fn stats(&self) -> PlannerStats {
         PlannerStats {
@@ -177,7 +185,7 @@ impl Planner {
         if self.jobs.contains_key(&id) {
             return Err(Error::exists(format!("transfer {} already exists", id.0)));
         }
-        let is_bulk = matches!(urgency, Urgency::Requested(_) | Urgency::Pin);
+        let is_bulk = matches!(urgency, Urgency::Prefetch | Urgency::Requested(_) | Urgency::Pin);
         let headroom = if is_bulk { 0 } else { URGENT_HEADROOM };
         let dispatcher = &mut self.dispatcher;
         if self.jobs.len() + self.pending_actions.len() >= MAX_JOBS + headroom

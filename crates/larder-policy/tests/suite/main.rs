@@ -10,3 +10,4 @@ mod rules;
 mod schedule;
 mod throttle;
 mod transfer;
+mod tree_prefetch;

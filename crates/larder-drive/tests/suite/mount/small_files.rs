@@ -8,8 +8,8 @@ use larder_drive::fetch::{FetchCommand, FetchSettings};
 use larder_drive::{
     Actor, Clock, Drive, DriveDeps, DriveSettings, Fetcher, FilteredCatalog, Frontend, Mount, Placements,
 };
-use larder_policy::TransferScope;
 use larder_policy::plan::Priority;
+use larder_policy::{NetworkMode, TransferScope};
 use larder_store::catalog::NewNode;
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, Commit, Durability, KvCatalog, Op};
@@ -81,13 +81,14 @@ impl Device {
         self.fetcher().command(command, TransferScope::All).expect("the command succeeds");
     }
 
-    /// Reads a file and checks its content.
+    /// Reads a file, checks its content, and waits for the prefetching that this causes.
     fn read(&self, number: usize) {
         let actor = Actor::new(Frontend::Mount, 0, 0, "");
         let handle = self.mount.open(&actor, self.files[number], RDONLY).expect("the file opens");
         let content = self.mount.read(handle, 0, FILE_BYTES).expect("the file is read").concat();
         assert!(content == noise(number as u64, FILE_BYTES));
         self.mount.release(handle).expect("the file closes");
+        wait_until("the fetcher is idle", || self.fetcher().is_idle());
     }
 
     /// Fetches all files. They are queued during a pause, so that the calls do not depend on timing.
@@ -132,4 +133,63 @@ fn files_with_their_own_rate_limit_do_not_share_calls() {
     let device = Device::new(3, "");
     device.fetch_all(Some(100_000));
     assert_eq!(device.call_lengths(), [1, 1, 1]);
+}
+
+#[test]
+fn reading_a_folder_takes_few_calls_and_wastes_nothing() {
+    let device = Device::new(200, "");
+    (0..200).for_each(|number| device.read(number));
+    assert!(device.call_lengths().len() <= 15, "{:?}", device.call_lengths());
+    assert_eq!((device.server.chunks.sent(), device.stored_count()), (200, 200));
+    let counts = device.fetcher().counts().prefetch;
+    assert_eq!((counts.used_bytes, counts.wasted_bytes), (198 * FILE_BYTES as u64, 0));
+}
+
+#[test]
+fn reading_one_file_fetches_nothing_else() {
+    let device = Device::new(20, "");
+    device.read(3);
+    device.read(3);
+    assert_eq!(device.call_lengths(), [1]);
+}
+
+#[test]
+fn prefetched_files_take_no_space_in_the_cache_until_they_are_read() {
+    let device = Device::new(100, "");
+    (0..10).for_each(|number| device.read(number));
+    assert!(device.server.chunks.sent() > 20);
+    assert_eq!(device.stored_count(), 10);
+}
+
+#[test]
+fn a_prefetched_file_is_stored_when_it_is_pinned() {
+    let device = Device::new(4, "");
+    (0..2).for_each(|number| device.read(number));
+    assert_eq!((device.server.chunks.sent(), device.stored_count()), (4, 2));
+    device.fetcher().pin(device.files[3]).expect("the file is pinned");
+    wait_until("the file is fetched", || device.fetcher().unfinished().is_empty());
+    assert_eq!(device.stored_count(), 3);
+}
+
+#[test]
+fn nothing_is_prefetched_while_paused_or_metered() {
+    let restrictions: [fn(&Device); 2] = [
+        |device| device.command(FetchCommand::Pause),
+        |device| device.fetcher().set_network_mode(NetworkMode::Metered),
+    ];
+    for restrict in restrictions {
+        let device = Device::new(20, "");
+        restrict(&device);
+        (0..5).for_each(|number| device.read(number));
+        assert_eq!(device.call_lengths(), [1; 5]);
+    }
+}
+
+#[test]
+fn excluded_files_are_not_prefetched() {
+    let device = Device::new(30, "exclude 001*\n");
+    (0..10).for_each(|number| device.read(number));
+    let requested = device.server.chunks.calls().concat();
+    assert!(requested.contains(&device.chunks[20]));
+    assert!(device.chunks[10..20].iter().all(|id| !requested.contains(id)));
 }

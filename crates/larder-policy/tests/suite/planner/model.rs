@@ -30,9 +30,9 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     let wait = || prop::option::weighted(0.3, 1..20_000u64);
     prop_oneof![
-        6 => (0..7u64, 0..13u8, any::<u16>(), wait(), wait()).prop_map(
+        6 => (0..7u64, 0..14u8, any::<u16>(), wait(), wait()).prop_map(
             |(job, urgency, chunks, wait_ms, ttl_ms)| Step::Submit { job, urgency, chunks, wait_ms, ttl_ms }),
-        1 => (0..7u64, 0..13u8).prop_map(|(job, urgency)| Step::Reprioritize(job, urgency)),
+        1 => (0..7u64, 0..14u8).prop_map(|(job, urgency)| Step::Reprioritize(job, urgency)),
         3 => (0..8u8, any::<bool>()).prop_map(|(scope, is_paused)| Step::Pause(scope, is_paused)),
         1 => (0..7u64).prop_map(Step::Cancel),
         8 => any::<u8>().prop_map(Step::Arrive),
@@ -50,7 +50,8 @@ fn urgency_for_rank(rank: u8) -> Urgency {
     match rank {
         0 => Urgency::Reader,
         1 => Urgency::Readahead,
-        2..=11 => requested(12 - rank),
+        2 => Urgency::Prefetch,
+        3..=12 => requested(13 - rank),
         _ => Urgency::Pin,
     }
 }

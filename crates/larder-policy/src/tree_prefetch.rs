@@ -1,0 +1,331 @@
+//! Predicts which files a program will read next, so that a device can fetch them in batches.
+//!
+//! The remote files that one program reads form a *run*. A run earns *credit* by reading, and spends it on
+//! *guesses*: the files nearest to the last one read. A file that was not guessed earns its own size, and a
+//! correct guess earns four times its size. The window therefore grows only while guesses are used, and a
+//! program that reads at random transfers about twice what it needs.
+//!
+//! Guesses resemble what the run has read. They are inside the smallest folder that contains all of its reads,
+//! have one of the same extensions, and are large only if the run has read a large file.
+//!
+//! [`ReadAhead`](crate::ReadAhead) does the same job within a file. See
+//! `docs/decisions/0655-prefetch-across-files.md`.
+
+use crate::Tick;
+use larder_core::{Name, NodeId};
+use std::collections::{HashMap, HashSet};
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+/// How much of a file is prefetched. Readahead within the file takes over from there.
+pub const MAX_BYTES_PER_FILE: u64 = 4 << 20;
+/// A run ends after this long without a read, which is longer than most songs.
+pub const MAX_IDLE: Duration = Duration::from_secs(15 * 60);
+/// Files up to this size are usually a single chunk, so any read fetches all of them.
+const SMALL_FILE_BYTES: u64 = 256 << 10;
+/// Smaller files count as this size, which bounds the number of guesses.
+const MIN_BYTES_PER_FILE: u64 = 4 << 10;
+/// The window (credit plus unread guesses) stops growing at this size: 1.3 s at 50 Mbit/s.
+const MAX_WINDOW_BYTES: u64 = 8 << 20;
+/// A correct guess earns this multiple of its size.
+const GROWTH: u64 = 4;
+/// After a longer gap, an unexpected read in another folder starts a new run.
+const MAX_GAP: Duration = Duration::from_secs(2);
+/// A run that has read more different extensions than this is assumed to read every kind of file.
+const MAX_EXTENSIONS: usize = 6;
+/// Maximum number of programs that are tracked at a time.
+const MAX_RUNS: usize = 16;
+/// Maximum number of folder entries that one search examines.
+const MAX_SEARCHED_ENTRIES: usize = 16_384;
+/// Maximum number of folders that a run remembers as having nothing left to guess.
+const MAX_EXHAUSTED_FOLDERS: usize = 16_384;
+
+/// The folders in which files are guessed.
+pub trait Tree {
+    /// Returns the next page of a folder's entries in name order, or an empty page at the end.
+    fn entries(&self, folder: NodeId, after: Option<&Name>) -> Vec<Entry>;
+
+    /// Returns true if the file is neither on this device nor being fetched.
+    fn is_missing(&self, file: NodeId) -> bool;
+}
+
+/// An entry of a folder.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    /// The entry's name.
+    pub name: Name,
+    /// The file or folder.
+    pub node: NodeId,
+    /// The size of the file, or `None` for a folder.
+    pub size_bytes: Option<u64>,
+}
+
+/// How much of one open file has been read.
+#[derive(Debug, Default)]
+pub struct ReadProgress {
+    read_bytes: u64,
+    is_remote: bool,
+    is_reported: bool,
+}
+
+impl ReadProgress {
+    /// Records a read of `bytes` from a file of `size_bytes`. `is_remote` is true if the read needed data
+    /// from the server, whether prefetched or not.
+    ///
+    /// Returns true once, when the file should be passed to [`TreePrefetch::record_read`]. A large file counts
+    /// only after half of it was read, so that a program that reads only headers triggers no prefetching.
+    pub fn record(&mut self, bytes: u64, size_bytes: u64, is_remote: bool) -> bool {
+        self.read_bytes += bytes;
+        self.is_remote |= is_remote;
+        let is_read = size_bytes <= SMALL_FILE_BYTES || self.read_bytes >= size_bytes / 2;
+        let should_report = is_read && self.is_remote && !self.is_reported;
+        self.is_reported |= should_report;
+        should_report
+    }
+}
+
+/// A remote file that a program has read.
+#[derive(Clone, Debug)]
+pub struct FileRead {
+    /// The id and name of each node from just below the root down to the file.
+    pub path: Vec<(NodeId, Name)>,
+    /// The size of the file.
+    pub size_bytes: u64,
+}
+
+/// The runs of all programs. Programs are identified by name, because a build or a shell loop starts a new
+/// process for each file.
+#[derive(Default)]
+pub struct TreePrefetch {
+    /// The most recently active run is last.
+    runs: Vec<(String, Run)>,
+}
+
+impl TreePrefetch {
+    /// Records that `program` has read a file at `now`.
+    pub fn record_read(&mut self, now: Tick, program: &str, read: FileRead) {
+        let position = self.runs.iter().position(|(name, _)| name == program);
+        let previous = position.map(|position| self.runs.remove(position).1);
+        let mut run = previous.filter(|run| run.is_continued_by(now, &read)).unwrap_or_default();
+        run.record_read(now, read);
+        if self.runs.len() == MAX_RUNS {
+            self.runs.remove(0);
+        }
+        self.runs.push((program.to_owned(), run));
+    }
+
+    /// Returns the files to prefetch for `program` now, the most likely first.
+    pub fn guess(&mut self, program: &str, tree: &dyn Tree) -> Vec<NodeId> {
+        match self.runs.iter_mut().find(|(name, _)| name == program) {
+            Some((_, run)) if run.is_search_due() => run.search(tree),
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// A series of related reads by one program. All sizes are those of [`cost`].
+#[derive(Default)]
+struct Run {
+    /// The path of the last file read.
+    path: Vec<(NodeId, Name)>,
+    last_read_at: Tick,
+    /// The depth of the smallest folder that contains all reads. The root has depth 0.
+    scope_depth: usize,
+    extensions: Vec<Vec<u8>>,
+    reads_large_files: bool,
+    read_bytes: u64,
+    credit_bytes: u64,
+    /// The guesses that have not been read yet, and their total size.
+    guesses: HashMap<NodeId, Guess>,
+    guessed_bytes: u64,
+    /// The size of the guesses that were read since the last search.
+    used_bytes: u64,
+    /// True if a file that was not guessed has been read since the last search.
+    has_missed: bool,
+    /// Folders with nothing left to guess at any depth.
+    exhausted_folders: HashSet<NodeId>,
+}
+
+struct Guess {
+    bytes: u64,
+    /// The guess is written off once [`Run::read_bytes`] reaches this value.
+    expires_at_bytes: u64,
+}
+
+impl Run {
+    fn is_continued_by(&self, now: Tick, read: &FileRead) -> bool {
+        let (Some(((file, _), folders)), Some((_, last_folders))) =
+            (read.path.split_last(), self.path.split_last())
+        else {
+            return false;
+        };
+        let is_related = folders == last_folders || self.guesses.contains_key(file);
+        now.since(self.last_read_at) <= if is_related { MAX_IDLE } else { MAX_GAP }
+    }
+
+    fn record_read(&mut self, now: Tick, read: FileRead) {
+        let Some(((file, name), folders)) = read.path.split_last() else { return };
+        let bytes = cost(read.size_bytes);
+        let is_first = self.path.is_empty();
+        let mut earned_bytes = bytes;
+        if let Some(guess) = self.guesses.remove(file) {
+            self.guessed_bytes -= guess.bytes;
+            self.used_bytes += guess.bytes;
+            let room = MAX_WINDOW_BYTES.saturating_sub(self.guessed_bytes + self.credit_bytes);
+            earned_bytes = room.clamp(bytes, GROWTH * bytes);
+        } else if !is_first && self.path != read.path {
+            self.has_missed = true;
+        }
+        self.credit_bytes = (self.credit_bytes + earned_bytes).min(MAX_WINDOW_BYTES);
+        self.read_bytes += bytes;
+
+        if !self.resembles_reads(name, read.size_bytes) {
+            if !self.has_extension_of(name) {
+                self.extensions.push(extension(name).to_vec());
+            }
+            self.reads_large_files |= read.size_bytes > SMALL_FILE_BYTES;
+            self.exhausted_folders.clear();
+        }
+        let common_depth = folders.iter().zip(&self.path).take_while(|(a, b)| a == b).count();
+        self.scope_depth = if is_first { folders.len() } else { self.scope_depth.min(common_depth) };
+        self.last_read_at = now;
+        self.path = read.path;
+    }
+
+    fn has_extension_of(&self, name: &Name) -> bool {
+        self.extensions.len() > MAX_EXTENSIONS
+            || self.extensions.iter().any(|known| known.eq_ignore_ascii_case(extension(name)))
+    }
+
+    fn resembles_reads(&self, name: &Name, size_bytes: u64) -> bool {
+        self.has_extension_of(name) && (self.reads_large_files || size_bytes <= SMALL_FILE_BYTES)
+    }
+
+    /// Returns true after a miss, or once a fifth of the guesses have been read. Refilling the window after
+    /// every file would cost a request per file again.
+    fn is_search_due(&self) -> bool {
+        self.has_missed || self.used_bytes * 4 > self.guessed_bytes
+    }
+
+    /// Spends the credit on the files nearest to the last one read.
+    fn search(&mut self, tree: &dyn Tree) -> Vec<NodeId> {
+        (self.has_missed, self.used_bytes) = (false, 0);
+        self.guesses.retain(|_, guess| guess.expires_at_bytes > self.read_bytes);
+        self.guessed_bytes = self.guesses.values().map(|guess| guess.bytes).sum();
+        if self.exhausted_folders.len() > MAX_EXHAUSTED_FOLDERS {
+            self.exhausted_folders.clear();
+        }
+        let mut search = Search { run: self, tree, found: Vec::new(), entries: 0, reserve_bytes: 0 };
+        let _ = search.visit_scope();
+        search.found
+    }
+}
+
+/// A walk through the tree that stops when the run's credit is used up.
+struct Search<'a> {
+    run: &'a mut Run,
+    tree: &'a dyn Tree,
+    found: Vec<NodeId>,
+    /// The number of entries examined so far.
+    entries: usize,
+    /// Credit that must not be spent.
+    reserve_bytes: u64,
+}
+
+impl Search<'_> {
+    /// Visits the folder of the last file read, then its subfolders, and then the same for each parent.
+    fn visit_scope(&mut self) -> ControlFlow<()> {
+        let path = self.run.path.clone();
+        for depth in (self.run.scope_depth..path.len()).rev() {
+            let folder = if depth == 0 { NodeId::ROOT } else { path[depth - 1].0 };
+            self.visit_tree(folder, &path[depth].1)?;
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Visits everything below `root` depth first, except the entry `start`.
+    fn visit_tree(&mut self, root: NodeId, start: &Name) -> ControlFlow<()> {
+        // A folder stays on the stack, marked as visited, until its subfolders are done.
+        let mut stack = vec![(root, false)];
+        while let Some((folder, is_visited)) = stack.pop() {
+            if is_visited {
+                self.run.exhausted_folders.insert(folder);
+            } else if !self.run.exhausted_folders.contains(&folder) {
+                let mut subfolders = Vec::new();
+                if folder == root {
+                    self.visit_entries(folder, Some(start), None, &mut subfolders)?;
+                    self.visit_entries(folder, None, Some(start), &mut subfolders)?;
+                } else {
+                    self.visit_entries(folder, None, None, &mut subfolders)?;
+                }
+                stack.push((folder, true));
+                stack.extend(subfolders.into_iter().rev().map(|subfolder| (subfolder, false)));
+            }
+            // Guesses beyond the program's current folder are less certain. Keep half of the credit for the
+            // folder where the program turns up next.
+            self.reserve_bytes = self.reserve_bytes.max(self.run.credit_bytes / 2);
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Visits the files between two names of a folder, and collects the subfolders.
+    fn visit_entries(
+        &mut self,
+        folder: NodeId,
+        after: Option<&Name>,
+        before: Option<&Name>,
+        subfolders: &mut Vec<NodeId>,
+    ) -> ControlFlow<()> {
+        let mut page = self.tree.entries(folder, after);
+        while let Some(last) = page.last() {
+            for entry in &page {
+                if before.is_some_and(|before| entry.name >= *before) {
+                    return ControlFlow::Continue(());
+                }
+                self.entries += 1;
+                if self.entries > MAX_SEARCHED_ENTRIES {
+                    return ControlFlow::Break(());
+                }
+                match entry.size_bytes {
+                    Some(size_bytes) => self.visit_file(entry, size_bytes)?,
+                    // Many programs skip hidden folders such as `.git`.
+                    None if entry.name.as_bytes().starts_with(b".") => {}
+                    None => subfolders.push(entry.node),
+                }
+            }
+            page = self.tree.entries(folder, Some(&last.name));
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn visit_file(&mut self, file: &Entry, size_bytes: u64) -> ControlFlow<()> {
+        let run = &mut *self.run;
+        let is_candidate = run.resembles_reads(&file.name, size_bytes)
+            && !run.guesses.contains_key(&file.node)
+            && self.tree.is_missing(file.node);
+        if !is_candidate {
+            return ControlFlow::Continue(());
+        }
+        let bytes = cost(size_bytes);
+        if bytes + self.reserve_bytes > run.credit_bytes {
+            return ControlFlow::Break(());
+        }
+        run.credit_bytes -= bytes;
+        run.guessed_bytes += bytes;
+        run.guesses
+            .insert(file.node, Guess { bytes, expires_at_bytes: run.read_bytes + 2 * MAX_WINDOW_BYTES });
+        self.found.push(file.node);
+        ControlFlow::Continue(())
+    }
+}
+
+/// Returns the amount of credit that a file of this size stands for.
+fn cost(size_bytes: u64) -> u64 {
+    size_bytes.clamp(MIN_BYTES_PER_FILE, MAX_BYTES_PER_FILE)
+}
+
+/// Returns the part of a name after its last dot, which is empty if there is no dot.
+fn extension(name: &Name) -> &[u8] {
+    let name = name.as_bytes();
+    name.iter().rposition(|byte| *byte == b'.').map_or(&[], |dot| &name[dot + 1..])
+}
