@@ -197,10 +197,9 @@ impl Origin for HttpOrigin {
     }
 
     fn file_chunks(&self, chunks: &[FileChunk], cancel: &Cancel, on_chunk: ChunkCallback<'_>) -> Result<()> {
-        let Some(first) = chunks.first() else { return Ok(()) };
         let path = self.path("/chunks/read");
         let ids: Vec<ChunkId> = chunks.iter().map(|chunk| chunk.id).collect();
-        let wanted = ChunkFetch::new(first.node, &ids, cancel);
+        let wanted = ChunkFetch::new(NodeId::ROOT, &ids, cancel);
         let Self { peers, connection: server, chunk_connections: connections, .. } = self;
         PeerFetch { peers, server, connections, path: &path, wanted }.run_for_files(chunks, on_chunk)
     }

@@ -37,6 +37,8 @@ const MAX_EXTENSIONS: usize = 6;
 const MAX_RUNS: usize = 16;
 /// Maximum number of folder entries that one search examines.
 const MAX_SEARCHED_ENTRIES: usize = 16_384;
+/// Each read pays for examining this many entries, so that a huge folder is not searched again and again.
+const SEARCHED_ENTRIES_PER_READ: usize = 512;
 /// Maximum number of folders that a run remembers as having nothing left to guess.
 const MAX_EXHAUSTED_FOLDERS: usize = 16_384;
 
@@ -135,6 +137,8 @@ struct Run {
     reads_large_files: bool,
     read_bytes: u64,
     credit_bytes: u64,
+    /// The number of entries that searches may still examine.
+    credit_entries: usize,
     /// The guesses that have not been read yet, and their total size.
     guesses: HashMap<NodeId, Guess>,
     guessed_bytes: u64,
@@ -174,9 +178,17 @@ impl Run {
             let room = MAX_WINDOW_BYTES.saturating_sub(self.guessed_bytes + self.credit_bytes);
             earned_bytes = room.clamp(bytes, GROWTH * bytes);
         } else if !is_first && self.path != read.path {
-            self.has_missed = true;
+            // Searches go forward, which is of no use to someone who browses photos backward.
+            let is_backward = self
+                .path
+                .split_last()
+                .is_some_and(|((_, last_name), last_folders)| last_folders == folders && name < last_name);
+            self.has_missed |= !is_backward || read.size_bytes <= SMALL_FILE_BYTES;
+            // The file may be new, or may have been evicted, and the same goes for its neighbors.
+            self.exhausted_folders.remove(&folders.last().map_or(NodeId::ROOT, |(folder, _)| *folder));
         }
         self.credit_bytes = (self.credit_bytes + earned_bytes).min(MAX_WINDOW_BYTES);
+        self.credit_entries = (self.credit_entries + SEARCHED_ENTRIES_PER_READ).min(MAX_SEARCHED_ENTRIES);
         self.read_bytes += bytes;
 
         if !self.resembles_reads(name, read.size_bytes) {
@@ -215,7 +227,7 @@ impl Run {
         if self.exhausted_folders.len() > MAX_EXHAUSTED_FOLDERS {
             self.exhausted_folders.clear();
         }
-        let mut search = Search { run: self, tree, found: Vec::new(), entries: 0, reserve_bytes: 0 };
+        let mut search = Search { run: self, tree, found: Vec::new(), reserve_bytes: 0 };
         let _ = search.visit_scope();
         search.found
     }
@@ -226,8 +238,6 @@ struct Search<'a> {
     run: &'a mut Run,
     tree: &'a dyn Tree,
     found: Vec<NodeId>,
-    /// The number of entries examined so far.
-    entries: usize,
     /// Credit that must not be spent.
     reserve_bytes: u64,
 }
@@ -282,10 +292,10 @@ impl Search<'_> {
                 if before.is_some_and(|before| entry.name >= *before) {
                     return ControlFlow::Continue(());
                 }
-                self.entries += 1;
-                if self.entries > MAX_SEARCHED_ENTRIES {
+                if self.run.credit_entries == 0 {
                     return ControlFlow::Break(());
                 }
+                self.run.credit_entries -= 1;
                 match entry.size_bytes {
                     Some(size_bytes) => self.visit_file(entry, size_bytes)?,
                     // Many programs skip hidden folders such as `.git`.

@@ -74,15 +74,21 @@ impl FilteredCatalog {
         NameCheck { catalog: &*self.inner, match_cache: MatchCache::new(device_rules), is_applying }
     }
 
-    /// Lists the entries that are visible under the current rules.
-    fn list_visible(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
-        let Some(rules) = self.hiding_rules(parent)? else { return self.inner.list(parent, after, limit) };
+    /// Lists the entries that are visible under the current rules. `list` returns a page of all entries.
+    fn list_visible(
+        &self,
+        parent: NodeId,
+        after: Option<&Name>,
+        limit: usize,
+        list: impl Fn(Option<&Name>, usize) -> Result<Vec<DirEntry>>,
+    ) -> Result<Vec<DirEntry>> {
+        let Some(rules) = self.hiding_rules(parent)? else { return list(after, limit) };
         let mut visible: Vec<DirEntry> = Vec::new();
         let mut after = after.cloned();
         // Fill the page, because callers treat a short page as the last one.
         while visible.len() < limit {
             // Read whole pages, because many entries in a row may be hidden.
-            let page = self.inner.list(parent, after.as_ref(), limit.max(PAGE_SIZE))?;
+            let page = list(after.as_ref(), limit.max(PAGE_SIZE))?;
             let Some(last) = page.last() else { break };
             after = Some(last.name.clone());
             for entry in page {
@@ -105,10 +111,15 @@ impl Catalog for FilteredCatalog {
         self.require_visible(parent, name, self.inner.lookup_local(parent, name)?)
     }
 
+    fn list_local(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
+        self.list_visible(parent, after, limit, |after, limit| self.inner.list_local(parent, after, limit))
+    }
+
     fn list(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
         loop {
             let device_rules = self.placements.current();
-            let visible = self.list_visible(parent, after, limit)?;
+            let visible = self
+                .list_visible(parent, after, limit, |after, limit| self.inner.list(parent, after, limit))?;
             // The rules may have changed while the listing was waiting for the server. A rule change only
             // notifies clients about names that the device already knew, so it may have missed the names
             // listed here. List again unless the rules are still the same.

@@ -55,7 +55,8 @@ impl FetchState {
             self.deliver(node, &id, &body, lease.is_some());
             unstored.requests.push(request);
             unstored.chunks.push((id, body));
-            let is_quick = self.expects_quick_arrival(&mut last_arrival);
+            // A batch of small files can take seconds to fill, although they arrive in quick succession.
+            let is_quick = !call.is_shared && !call.is_guess && self.expects_quick_arrival(&mut last_arrival);
             if !is_quick || lease.is_none() || unstored.bytes() >= BATCH_BYTES {
                 self.store(call.file, lease.as_ref(), std::mem::take(&mut unstored));
             }
@@ -78,7 +79,7 @@ impl FetchState {
                 self.requeue_remaining(call);
             }
             Err(error) => self.fail_remaining(call, &error),
-            Ok(()) if call.is_focused || call.is_shared => self.requeue_remaining(call),
+            Ok(()) if call.is_focused => self.requeue_remaining(call),
             Ok(()) => {}
         }
     }
@@ -126,8 +127,10 @@ impl FetchState {
                 tracing::warn!(%node, %error, "received wrong content; retrying");
                 (RequestFailure::HashMismatch, error)
             }
-            // Another device may have the chunk, which a call for this file alone will find.
-            None if call.is_shared => return None,
+            None if call.is_shared => {
+                self.requeue_absent(request, node);
+                return None;
+            }
             None => (RequestFailure::Rejected(ErrorKind::Conflict), chunk_gone_error(&id)),
         };
         let mut scheduler = self.scheduler.lock();
@@ -186,6 +189,20 @@ impl FetchState {
         let reason = FetchReason::new(&scheduler.requested, file, reader.and_then(|reader| reader.process));
         self.causes.lock().record(file, reason, body.len() as u64, self.clock.now());
         self.callback(&mut scheduler);
+    }
+
+    /// Handles a chunk that a shared call has left out. Another device may have the chunk, which a call for
+    /// its file alone will find. A mere guess is not worth such a call.
+    fn requeue_absent(&self, request: RequestId, file: NodeId) {
+        let mut scheduler = self.scheduler.lock();
+        let mut events = scheduler.guesses.cancel(|reader| reader.file == file);
+        if scheduler.close_request(request) {
+            events.push(PlannerEvent::Requeued(request));
+        }
+        for event in events {
+            scheduler.dispatch(self.now(), event);
+        }
+        self.pump(&mut scheduler, None);
     }
 
     /// Hands the requests that a call did not satisfy back to the planner, which requests them file by file.

@@ -74,9 +74,9 @@ use std::time::{Duration, Instant};
 
 /// Number of chunks requested in one call (about 8 MiB).
 const CHUNKS_PER_CALL: usize = 32;
-/// Files up to this size share calls. A larger file is worth a request of its own, which can be paused and
+/// Files below this size share calls. A larger file is worth a request of its own, which can be paused and
 /// canceled without affecting other files.
-const MAX_SHARED_FILE_BYTES: u64 = 256 << 10;
+const SHARED_FILE_BYTES: u64 = 256 << 10;
 const _: () = assert!(MAX_SHARED_CALL_CHUNKS <= MAX_FETCH_CHUNKS);
 /// Number of connections opened at startup. The first read of a large file needs two, because it requests
 /// data while the manifest is still being stored.
@@ -216,7 +216,7 @@ impl FetchState {
 
     /// Returns true if a file of this size may be fetched in one call with other files.
     fn may_share_call(&self, file_bytes: u64) -> bool {
-        file_bytes <= MAX_SHARED_FILE_BYTES && self.source.server().is_some()
+        file_bytes < SHARED_FILE_BYTES && self.source.server().is_some()
     }
 
     fn instant(&self, tick: Tick) -> Instant {

@@ -118,6 +118,10 @@ impl FetchState {
     }
 
     fn prefetch_neighbors(&self, policy: &mut TreePrefetch, reads: Vec<(Tick, Reader)>) {
+        // After a pause, an outage or on a very slow connection, start over with a small window.
+        if std::mem::take(&mut self.scheduler.lock().has_lost_guesses) {
+            *policy = TreePrefetch::default();
+        }
         let mut last_readers = BTreeMap::new();
         for (at, reader) in reads {
             // The file may have been deleted since.
@@ -200,7 +204,7 @@ impl FetchState {
 impl Tree for FetchState {
     fn entries(&self, folder: NodeId, after: Option<&Name>) -> Vec<Entry> {
         let mut entries = Vec::new();
-        for entry in self.catalog.list(folder, after, PAGE_SIZE).unwrap_or_default() {
+        for entry in self.catalog.list_local(folder, after, PAGE_SIZE).unwrap_or_default() {
             let size_bytes = (!entry.node.is_folder()).then(|| entry.node.size_bytes());
             entries.push(Entry { name: entry.name, node: entry.node.id, size_bytes });
         }

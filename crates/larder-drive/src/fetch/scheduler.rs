@@ -6,8 +6,8 @@ use super::{CHUNKS_PER_CALL, FetchSettings, FetchState};
 use larder_core::{Error, NodeId, Result};
 use larder_device_proto::{Cancel, FileChunk};
 use larder_policy::plan::{
-    ChunkRequest, JobId, Planner, PlannerAction, PlannerEvent, PlannerSettings, RequestId, TransferRequest,
-    Urgency,
+    ChunkRequest, JobId, JobOutcome, Planner, PlannerAction, PlannerEvent, PlannerSettings, RequestId,
+    TransferRequest, Urgency,
 };
 use larder_policy::{NetworkMode, ServerOutage, Tick, TransferScope, TransferState};
 use parking_lot::MutexGuard;
@@ -25,6 +25,8 @@ pub(super) struct Scheduler {
     pub(super) readers: Readers,
     /// The files that are being prefetched on a guess, and the programs expected to read them.
     pub(super) guesses: Readers,
+    /// True if guesses have timed out, which the prefetch policy does not know yet.
+    pub(super) has_lost_guesses: bool,
     pub(super) requested: RequestedFiles,
     /// The current settings.
     pub(super) settings: FetchSettings,
@@ -66,6 +68,7 @@ impl Scheduler {
             planner: Planner::new(PlannerSettings::default()),
             readers: Readers::default(),
             guesses: Readers::default(),
+            has_lost_guesses: false,
             requested,
             settings,
             next_job: 0,
@@ -230,8 +233,9 @@ impl FetchState {
                 PlannerAction::Reprioritize(..) => {}
                 PlannerAction::Abandon(request) => _ = scheduler.close_request(request),
                 PlannerAction::Finished(job, outcome) => {
-                    if !scheduler.readers.finish_job(job, outcome, cause)
-                        && !scheduler.guesses.finish_job(job, outcome, cause)
+                    if scheduler.guesses.finish_job(job, outcome, cause) {
+                        scheduler.has_lost_guesses |= outcome == JobOutcome::TimedOut;
+                    } else if !scheduler.readers.finish_job(job, outcome, cause)
                         && scheduler.requested.finish_job(job, outcome, cause, now)
                     {
                         self.feed_cv.notify_one();

@@ -330,8 +330,11 @@ impl Dispatcher {
         let (class, slot) = self.queues.first()?;
         let Chunk { file, size_bytes, is_grouped, .. } = *self.chunks.get(slot);
         let kind = CallKind::of(self.chunks.get(slot));
+        let max_shared_bytes = chunker::AVG_BYTES.max(self.budget.max_shared_call_bytes() as usize);
         let open_call = open_batch.filter(|call| {
-            (call.class, call.kind) == (class, kind) && call.chunks < kind.max_chunks(batch_size)
+            let is_full = call.chunks >= kind.max_chunks(batch_size)
+                || (kind == CallKind::Shared && call.bytes >= max_shared_bytes);
+            (call.class, call.kind) == (class, kind) && !is_full
         });
         let may_start = match &open_call {
             Some(_) if is_grouped => !self.must_wait(slot),

@@ -176,6 +176,26 @@ fn the_next_songs_of_an_album_are_prefetched() {
 }
 
 #[test]
+fn browsing_photos_backward_wastes_nothing() {
+    let mut device = Device::default();
+    let photos: Vec<String> = (0..40).map(|n| format!("{n:02}.jpg")).collect();
+    device.add(&photos, 2 << 20);
+    device.read_all(photos[10..20].iter().rev());
+    device.assert_at_most(10, 0, 0);
+}
+
+#[test]
+fn evicted_files_are_prefetched_again() {
+    let mut device = Device::default();
+    let paths: Vec<String> = (0..100).map(|n| format!("a/{n:02}")).collect();
+    device.add(&paths, 7000);
+    device.read_all(&paths);
+    device.tree.fetched.clear();
+    device.read_all(&paths);
+    device.assert_at_most(3, 15, 0);
+}
+
+#[test]
 fn a_file_counts_once_and_only_if_it_is_remote_and_mostly_read() {
     let mut song = ReadProgress::default();
     assert!(!song.record(128 << 10, 4 << 20, true) && !song.record(4096, 4 << 20, true), "only the tags");

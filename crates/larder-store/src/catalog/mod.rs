@@ -145,6 +145,14 @@ pub trait Catalog: CatalogHistory + CatalogRecords + CatalogFeed + CatalogOvervi
     /// `NotFound`, `NotADirectory`.
     fn list(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>>;
 
+    /// Like [`Catalog::list`], but never contacts a server. Names that are not known locally are left out.
+    ///
+    /// # Errors
+    /// Same as [`Catalog::list`].
+    fn list_local(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
+        self.list(parent, after, limit)
+    }
+
     /// Returns the value of an extended attribute.
     ///
     /// # Errors

@@ -301,6 +301,10 @@ impl Catalog for Mirror {
         self.local().lookup(parent, name)
     }
 
+    fn list_local(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
+        self.local().list(parent, after, limit)
+    }
+
     fn list(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
         loop {
             let coverage = self.store.known_entries(parent)?;

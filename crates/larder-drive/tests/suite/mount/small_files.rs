@@ -17,7 +17,7 @@ use larder_testkit::Server;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-const FILE_BYTES: usize = 5000;
+const FILE_BYTES: usize = 1000;
 
 fn wait_until(expectation: &str, is_met: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
@@ -183,6 +183,15 @@ fn nothing_is_prefetched_while_paused_or_metered() {
         (0..5).for_each(|number| device.read(number));
         assert_eq!(device.call_lengths(), [1; 5]);
     }
+}
+
+#[test]
+fn a_guess_that_a_shared_call_leaves_out_is_dropped() {
+    let device = Device::new(4, "");
+    device.server.chunk_files.lock().insert(device.chunks[3], device.files[3]);
+    (0..2).for_each(|number| device.read(number));
+    assert_eq!(device.call_lengths().len(), 3);
+    device.read(3);
 }
 
 #[test]

@@ -117,12 +117,12 @@ fn chunks_of_one_file_share_a_call() {
 }
 
 /// Requests `count` files of one small chunk each.
-fn request_small_files(world: &mut World, count: u32) {
+fn request_small_files(world: &mut World, count: u32, size_bytes: u32) {
     for number in 0..count {
         world.handle(PlannerEvent::TransferRequest(TransferRequest {
             file: NodeId(number.into()),
             may_share_call: true,
-            chunks: vec![(chunk(number), 1000)],
+            chunks: vec![(chunk(number), size_bytes)],
             ..transfer(number.into(), Urgency::Pin, [])
         }));
     }
@@ -135,16 +135,23 @@ fn call_lengths(started: &[ChunkRequest]) -> Vec<usize> {
 #[test]
 fn small_files_share_calls() {
     let mut world = World::new();
-    request_small_files(&mut world, 600);
+    request_small_files(&mut world, 600, 1000);
     let started = world.started();
     assert_eq!(call_lengths(&started), [256, 256, 88]);
     assert!(started.iter().all(|request| request.file.0 == u64::from(number(request.chunk))));
 }
 
 #[test]
+fn shared_calls_are_short_until_the_connection_is_known_to_be_fast() {
+    let mut world = World::new();
+    request_small_files(&mut world, 100, 32 << 10);
+    assert_eq!(call_lengths(&world.started()), [8, 8, 8]);
+}
+
+#[test]
 fn files_stop_sharing_a_call_that_keeps_failing() {
     let mut world = World::new();
-    request_small_files(&mut world, 3);
+    request_small_files(&mut world, 3, 1000);
     for _ in 0..2 {
         let started = world.started();
         assert_eq!(call_lengths(&started), [3]);
