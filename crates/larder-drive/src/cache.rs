@@ -2,9 +2,14 @@
 
 use bytes::Bytes;
 use larder_core::{ChunkId, Result};
+use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+/// However much memory the cache lends, it keeps its configured size divided by this.
+const MIN_CAPACITY_DIVISOR: usize = 4;
 
 #[derive(Clone)]
 pub(crate) struct ChunkWeighter;
@@ -29,13 +34,47 @@ pub(crate) struct Caches {
     chunks: Cache<ChunkId, Bytes, ChunkWeighter>,
     hits: AtomicU64,
     misses: AtomicU64,
+    /// The configured size minus all loans.
+    capacity_bytes: Mutex<usize>,
+    min_capacity_bytes: usize,
+}
+
+/// Memory that the cache does without until this is dropped.
+pub(crate) struct CacheLoan {
+    caches: Arc<Caches>,
+    bytes: usize,
+}
+
+impl Drop for CacheLoan {
+    fn drop(&mut self) {
+        let mut capacity_bytes = self.caches.capacity_bytes.lock();
+        *capacity_bytes += self.bytes;
+        self.caches.chunks.set_capacity(*capacity_bytes as u64);
+    }
 }
 
 impl Caches {
     pub(crate) fn new(chunk_bytes: usize) -> Self {
         let items = (chunk_bytes / larder_core::chunker::AVG_BYTES).max(64);
         let chunks = Cache::with_weighter(items, chunk_bytes as u64, ChunkWeighter);
-        Self { chunks, hits: AtomicU64::new(0), misses: AtomicU64::new(0) }
+        Self {
+            chunks,
+            hits: AtomicU64::new(0),
+            misses: AtomicU64::new(0),
+            capacity_bytes: Mutex::new(chunk_bytes),
+            min_capacity_bytes: chunk_bytes / MIN_CAPACITY_DIVISOR,
+        }
+    }
+
+    /// Shrinks the cache by `bytes`, which the caller may allocate. Returns `None` if too little is left.
+    pub(crate) fn lend(self: &Arc<Self>, bytes: usize) -> Option<CacheLoan> {
+        let mut capacity_bytes = self.capacity_bytes.lock();
+        if *capacity_bytes < self.min_capacity_bytes + bytes {
+            return None;
+        }
+        *capacity_bytes -= bytes;
+        self.chunks.set_capacity(*capacity_bytes as u64);
+        Some(CacheLoan { caches: self.clone(), bytes })
     }
 
     pub(crate) fn counts(&self) -> CacheCounts {

@@ -62,6 +62,7 @@ pub mod privileges;
 mod reachability;
 mod rechunk;
 mod removed_names;
+mod runs;
 mod unsaved;
 mod worker;
 

@@ -17,6 +17,7 @@ use crate::cache::Caches;
 use crate::components::jitter;
 use crate::names::SearchMemory;
 use crate::removed_names::{RemovedNames, RemovedNamesMemory};
+use crate::runs::Runs;
 use crate::{
     Actor, Clock, Commits, Contents, DriveDeps, DriveSettings, Favorites, Fetcher, FilesInUse,
     FilteredCatalog, Hashes, HostedContents, KeyedLocks, Listing, Locks, Placements, Quota, Retention,
@@ -41,6 +42,7 @@ pub struct ProjectSettings {
 #[derive(Clone)]
 struct ServerState {
     caches: Arc<Caches>,
+    runs: Arc<Runs>,
     copy_locks: Arc<KeyedLocks>,
     known_time: Arc<SharedTime>,
     file_counter: Arc<FileCounter>,
@@ -52,8 +54,10 @@ struct ServerState {
 
 impl ServerState {
     fn new(deps: &DriveDeps, settings: &DriveSettings) -> Result<Self> {
+        let caches = Arc::new(Caches::new(settings.chunk_cache_bytes));
         Ok(Self {
-            caches: Arc::new(Caches::new(settings.chunk_cache_bytes)),
+            runs: Arc::new(Runs::new(caches.clone())),
+            caches,
             copy_locks: Arc::default(),
             known_time: Arc::new(SharedTime::load(deps, settings.history_ns)?),
             file_counter: Arc::default(),
@@ -172,6 +176,7 @@ impl Drive {
         };
         let ServerState {
             caches,
+            runs: _,
             copy_locks,
             known_time,
             file_counter,
@@ -313,6 +318,11 @@ impl Drive {
     /// Returns the open views of this project's past.
     pub(crate) fn past_views(&self) -> &Mutex<PastViews> {
         &self.project.past_views
+    }
+
+    /// Returns the state through which the uploads of all projects take turns.
+    pub(crate) fn runs(&self) -> &Arc<Runs> {
+        &self.project.server.runs
     }
 
     /// Returns the memory budget that the views of the past of all projects share.

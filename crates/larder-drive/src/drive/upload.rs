@@ -9,6 +9,7 @@ use super::content::read_next_block;
 use super::read::append_fragment;
 use crate::fragment::Fragment;
 use crate::rechunk::{ChunkIo, Rechunker};
+use crate::runs::RunWriter;
 use crate::{Actor, Drive, FileReader, acl};
 use larder_core::chunker::MIN_BYTES;
 use larder_core::{
@@ -32,7 +33,7 @@ const MAX_REUSED_EXTENTS: usize = 4096;
 const MAX_REUSE_READ_BYTES: u64 = 8 << 20;
 
 /// Receives the bytes of one file. Holds at most 3 MiB of them and one page of extents in memory, regardless
-/// of the file's size.
+/// of the file's size. During other large uploads, it may borrow another 8 MiB from the chunk cache.
 pub struct FileUpload {
     rechunker: Rechunker<UploadIo>,
     written_bytes: u64,
@@ -42,6 +43,7 @@ pub struct FileUpload {
 struct UploadIo {
     drive: Arc<Drive>,
     lease: Lease,
+    writer: RunWriter,
     manifest: ManifestBuilder,
     /// The reader of the version whose chunks are being reused. It protects those chunks from being purged.
     source_reader: Option<Arc<FileReader>>,
@@ -59,7 +61,7 @@ impl ChunkIo for UploadIo {
     }
 
     fn put(&mut self, id: &ChunkId, body: &[u8]) -> Result<()> {
-        self.drive.chunks().put(&self.lease, id, body).map(drop)
+        self.writer.put(id, body, |id, body| self.drive.chunks().put(&self.lease, id, body).map(drop))
     }
 
     fn push_extent(&mut self, id: ChunkId, len_bytes: u64) -> Result<()> {
@@ -103,7 +105,9 @@ impl Drive {
     pub fn upload(self: &Arc<Self>) -> FileUpload {
         let lease = self.chunks().lease();
         let manifest = ManifestBuilder::default();
-        let io = UploadIo { drive: self.clone(), lease, manifest, source_reader: None, read_bytes: 0 };
+        let writer = self.runs().writer();
+        let io =
+            UploadIo { drive: self.clone(), lease, writer, manifest, source_reader: None, read_bytes: 0 };
         FileUpload { rechunker: Rechunker::new(io), written_bytes: 0 }
     }
 }
@@ -206,7 +210,8 @@ impl FileUpload {
     /// # Errors
     /// Same as [`FileUpload::write`].
     pub fn finalize(self) -> Result<FinalizedUpload> {
-        let UploadIo { drive, lease, manifest: root, source_reader, .. } = self.rechunker.finish()?;
+        let UploadIo { drive, lease, writer, manifest: root, source_reader, .. } = self.rechunker.finish()?;
+        writer.finish(|id, body| drive.chunks().put(&lease, id, body).map(drop))?;
         let root = root.finish(|id, page| drive.chunks().put(&lease, &id, page).map(drop))?;
         Ok(FinalizedUpload { drive, root, _lease: lease, _source_reader: source_reader })
     }

@@ -391,3 +391,29 @@ fn a_lock_and_a_concurrent_commit_exclude_each_other() {
         assert!(!changed, "a commit was permitted before the lock and applied after it");
     });
 }
+
+#[test]
+fn concurrent_uploads_hold_chunks_back_until_they_finish() {
+    let fixture = fixture();
+    let mut random = larder_testkit::Random::seeded();
+    let mut uploads = ["a", "b"].map(|text| (text, random.bytes(8 << 20), fixture.drive.upload()));
+    for mib in 0..8 {
+        for (_, content, upload) in &mut uploads {
+            upload.write(&content[mib << 20..][..1 << 20]).expect("the bytes are accepted");
+        }
+    }
+    fixture.sweep();
+    for (text, content, upload) in uploads {
+        let chunk_len = |offset: usize| larder_core::chunker::first_chunk_len(&content[offset..]);
+        let mut offset = 0;
+        while offset < 5 << 20 {
+            offset += chunk_len(offset);
+        }
+        let id = larder_core::ChunkId::from_body(&content[offset..][..chunk_len(offset)]);
+        assert_eq!(fixture.drive.chunks().missing(&[id]).expect("the index is readable"), [id]);
+        let parent = NodeId::ROOT;
+        let target = WriteTarget { parent, name: name(text), expect: Vec::new(), mtime: None, mode: 0o644 };
+        upload.finish(&fixture.actor, target).expect("the file is published");
+        assert!(fixture.read(text).expect("the file is readable") == content);
+    }
+}
