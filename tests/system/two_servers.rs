@@ -190,6 +190,22 @@ fn failover_keeps_locks_uploads_sessions_and_cursors() {
 }
 
 #[test]
+fn failover_keeps_an_upload_that_is_large_enough_to_bypass_the_database() {
+    let Some(backends) = Backends::start() else { return };
+    let [first, second] = [0; 2].map(|_| backends.machine());
+    let primary = first.start_primary();
+    let standby = second.start_standby(&[]);
+    first.env.run(&["project", "add", "films"], TIMEOUT_SECS).ok();
+    let content = Random::seeded().bytes(100 << 20);
+    first.client().ok("PUT", "/dav/films/long", &[], &content);
+    // The share depends on the speeds of the bucket and the database, so only the store's tests assert it.
+    println!("{} bytes went through the database", first.client().metric("larder_tail_bytes_total"));
+    fail_over(&primary, libc::SIGKILL, &standby);
+    assert!(second.client().ok("GET", "/dav/films/long", &[], b"").body == content);
+    stop(standby);
+}
+
+#[test]
 fn a_stopped_server_hands_over_despite_open_connections() {
     let Some(backends) = Backends::start() else { return };
     let machines = [0; 2].map(|_| backends.machine());

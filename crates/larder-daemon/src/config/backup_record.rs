@@ -173,6 +173,7 @@ impl BackupRecord {
             offloads: self.offloads(),
             local_bytes: self.local_bytes(),
             files: TLS_FILES.map(str::to_owned).to_vec(),
+            bypass: defaults.bypass,
         };
         let clock = Clock::system();
         let deps = BackupDeps {

@@ -54,7 +54,7 @@ impl BackupSender {
     pub fn finish(self) {
         drop(self.fetcher);
         let state = &self.state;
-        state.finishing.set();
+        state.start_finishing();
         state.done.pause(FINAL_UPLOAD_TIMEOUT);
         self.worker.shut_down();
         if let Some(status) = state.store.backup().map(LogBackup::status)
@@ -96,11 +96,18 @@ fn fetch_back(store: &LogStore, stop: &Stop) {
 impl Stoppable for SenderState {
     fn stop(&self) {
         self.stop.set();
-        self.finishing.set();
+        self.start_finishing();
     }
 }
 
 impl SenderState {
+    fn start_finishing(&self) {
+        self.finishing.set();
+        if let Some(backup) = self.store.backup() {
+            backup.wake();
+        }
+    }
+
     fn run(&self) {
         let Some(backup) = self.store.backup() else { return };
         self.stop.scope(|| {
@@ -126,9 +133,13 @@ impl SenderState {
                 _ => {}
             }
             failures = if outcome.is_ok() { 0 } else { failures + 1 };
-            let pause =
-                POLL_INTERVAL.max(retry::delay(failures, retry::MAX_SYNC_DELAY, crate::random::jitter()));
-            if !self.finishing.pause(pause) {
+            if failures == 0 {
+                backup.wait_for_work(POLL_INTERVAL);
+            } else {
+                let delay = retry::delay(failures, retry::MAX_SYNC_DELAY, crate::random::jitter());
+                self.finishing.pause(POLL_INTERVAL.max(delay));
+            }
+            if self.finishing.is_set() {
                 return;
             }
         }

@@ -22,6 +22,7 @@ use super::verified_records::VerifiedRecords;
 use crate::catalog::{PAGE_SIZE, paginate};
 use crate::chunks::Leases;
 use crate::kv::{KeyValue, PairVisitor, WriteBatch};
+use crate::projects::only_adds_possession;
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, Timestamp};
 use parking_lot::{Condvar, Mutex, RwLock};
 use std::borrow::Cow;
@@ -286,7 +287,12 @@ impl Engine {
             outcome => outcome?,
         }
         let mut log = self.appender.lock()?;
-        let headers = self.append_batch(&mut log, &payloads)?;
+        let headers = self.reserve.with_reserve(|| log.append_batch(&payloads))?;
+        // Possession records accompany the chunks of an upload. Like those, they are promised to nobody
+        // before the commit, so responses need not wait for them.
+        if !only_adds_possession(&batch) {
+            log.mark_visible();
+        }
         let feed_headers = &headers[headers.len() - edits::parts_with_changes(&batch)..];
         self.feeds.add(project, feed_headers.iter().map(|header| header.position));
         let mut slots = Vec::with_capacity(batch.edits.len());
@@ -352,7 +358,7 @@ impl Engine {
         log: &mut LogEndGuard<'_>,
         payloads: &[Payload],
     ) -> Result<Vec<Header>> {
-        self.reserve.with_reserve(|| log.append_batch(payloads))
+        self.reserve.with_reserve(|| log.append_batch(payloads)).inspect(|_| log.mark_visible())
     }
 
     /// Encodes a batch that has no feed entries as META payloads, using the store's current format.

@@ -6,6 +6,8 @@ mod chunks;
 mod possession;
 mod possession_repair;
 
+pub(crate) use possession::only_adds_possession;
+
 use crate::catalog::{
     Catalog, CatalogOverview, Commit, Counts, Durability, Expect, HostedContent, Op, RawTable,
 };

@@ -202,6 +202,12 @@ impl<C: ChunkStore> Possession<C> {
     }
 }
 
+/// Returns true if `batch` does nothing but record that projects possess chunks.
+pub(crate) fn only_adds_possession(batch: &WriteBatch) -> bool {
+    batch.changes.is_empty()
+        && batch.edits.iter().all(|(key, value)| key.starts_with(PREFIX) && value.is_some())
+}
+
 /// Returns the prefix of all keys of a chunk.
 fn key_prefix(id: &ChunkId) -> Vec<u8> {
     [PREFIX, &id.0].concat()

@@ -39,9 +39,12 @@ pub(crate) struct Appender {
     segment_bytes: u32,
     log: Mutex<LogEnd>,
     group_commit: GroupCommit,
+    /// The error of a failed disk sync. Locked during each sync, because the kernel reports a write error to
+    /// only one caller.
+    disk_failure: Mutex<Option<String>>,
     /// If set, data counts as durable only once the replica has it too.
     replica: OnceLock<Replica>,
-    /// The position after the last batch.
+    /// The position after the last batch that clients can see.
     last_batch_end: AtomicU64,
 }
 
@@ -131,6 +134,7 @@ impl Appender {
             segment_bytes,
             log: Mutex::new(log),
             group_commit: GroupCommit::default(),
+            disk_failure: Mutex::default(),
             replica: OnceLock::new(),
             last_batch_end: AtomicU64::new(end.0),
         })
@@ -141,8 +145,8 @@ impl Appender {
         self.replica.get_or_init(|| replica);
     }
 
-    /// If there is a replica, returns the position after the last batch. Data before this position must be
-    /// durable before clients see it, because the next primary might otherwise not have it.
+    /// If there is a replica, returns the position after the last batch that clients can see. Data before it
+    /// must be durable before they do, because the next primary might otherwise not have it.
     pub(crate) fn committed_end(&self) -> Option<LogPosition> {
         self.replica.get().map(|_| LogPosition(self.last_batch_end.load(Ordering::Acquire)))
     }
@@ -211,6 +215,23 @@ impl Appender {
     }
 
     fn sync_now(&self) -> Result<()> {
+        let Some(replica) = self.replica.get() else { return self.sync_disk() };
+        let mut synced = Ok(());
+        let replicated = replica.store(&self.segments, self.end(), || synced = self.sync_disk());
+        synced.and(replicated).inspect_err(|error| self.log.lock().poisoned = Some(error.to_string()))
+    }
+
+    /// Like [`Appender::wait_durable`], but does not involve the replica. This is enough to upload the bytes,
+    /// but not to acknowledge them.
+    pub(crate) fn wait_on_disk(&self, position: LogPosition) -> Result<()> {
+        if self.replica.get().is_some() { self.sync_disk() } else { self.wait_durable(position) }
+    }
+
+    fn sync_disk(&self) -> Result<()> {
+        let mut failure = self.disk_failure.lock();
+        if let Some(reason) = &*failure {
+            return Err(Error::unavailable(reason.clone()));
+        }
         let (files, end, needs_dir_sync) = {
             let mut log = self.log.lock();
             let LogEnd { file, end, padding, .. } = &mut *log;
@@ -223,19 +244,12 @@ impl Appender {
             files.iter().try_for_each(|file| file.sync())?;
             if needs_dir_sync { self.segments.sync_dir() } else { Ok(()) }
         };
-        let mut outcome = Ok(());
-        let replicated = match self.replica.get() {
-            Some(replica) => replica.store(&self.segments, end, || outcome = sync()),
-            None => {
-                outcome = sync();
-                Ok(())
-            }
-        };
+        let outcome = sync();
         let mut log = self.log.lock();
         // Syncing a deleted file succeeds, so check explicitly. Garbage collection never deletes the current
         // segment, so only something outside the store can have done that.
         let outcome = outcome.and_then(|()| log.file.check_not_deleted());
-        match outcome.inspect_err(|_| self.segments.record_failed_sync()).and(replicated) {
+        match outcome.inspect_err(|_| self.segments.record_failed_sync()) {
             Ok(()) => {
                 // The synced segments are still at the front of the list, because other threads only append
                 // to it.
@@ -247,6 +261,7 @@ impl Appender {
             Err(error) => {
                 // After a failed fsync the kernel may drop dirty pages and report success the next time.
                 log.poisoned = Some(error.to_string());
+                *failure = Some(error.to_string());
                 Err(error)
             }
         }
@@ -352,8 +367,12 @@ impl LogEndGuard<'_> {
         let header = self.header(RecordKind::Commit, &commit, crc_of_crcs, buffer.len());
         buffer.extend_from_slice(&format.encode(&header));
         self.write(&mut [IoSlice::new(&buffer)])?;
-        self.appender.last_batch_end.store(self.log.end.0, Ordering::Release);
         Ok(headers)
+    }
+
+    /// Moves [`Appender::committed_end`] past the batch that was just appended.
+    pub(crate) fn mark_visible(&self) {
+        self.appender.last_batch_end.store(self.log.end.0, Ordering::Release);
     }
 
     /// Starts a new segment, so that the current one no longer changes.

@@ -1,19 +1,25 @@
-//! Replicates the bytes of each sync to a [`TailStore`], so that the next primary has them.
+//! Replicates the bytes of each sync to a [`TailStore`], so that the next primary has them. Bytes that
+//! are already in the backup are skipped.
 
 use crate::log::backup_format::{self, RemoteLog, TailRow, TailStore};
 use crate::log::format::position::LogPosition;
 use crate::log::segments::Segments;
-use larder_core::Result;
+use larder_core::{Error, Result};
 use parking_lot::Mutex;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The maximum number of log bytes per row.
 const MAX_ROW_BYTES: u32 = 4 << 20;
+/// A row that skips bytes still repeats this many, so that a failover can check that it continues the backup.
+const OVERLAP_BYTES: u32 = 4 << 10;
 
 /// The remote replica of the WAL tail.
 pub(crate) struct Replica {
     store: Arc<dyn TailStore>,
     remote: Arc<RemoteLog>,
+    /// A sync of more bytes than this also requests an upload, which may well overtake the rows.
+    large_bytes: u64,
     /// The log position at which the last row ends.
     replicated_end: Mutex<LogPosition>,
 }
@@ -23,13 +29,17 @@ impl Replica {
     pub(crate) fn new(
         store: Arc<dyn TailStore>,
         remote: Arc<RemoteLog>,
+        large_bytes: u64,
         replicated_end: LogPosition,
     ) -> Self {
-        Self { store, remote, replicated_end: Mutex::new(replicated_end) }
+        Self { store, remote, large_bytes, replicated_end: Mutex::new(replicated_end) }
     }
 
     /// Replicates the log up to `end`. Calls `while_waiting` once while the last row is in flight, unless an
     /// earlier row fails.
+    ///
+    /// Even if the backup has all of the bytes, a row is stored, because only the tail is fenced. That row
+    /// proves that the backup entry was stored before the next primary looked for it.
     pub(super) fn store(
         &self,
         segments: &Segments,
@@ -37,18 +47,37 @@ impl Replica {
         while_waiting: impl FnOnce(),
     ) -> Result<()> {
         let mut replicated_end = self.replicated_end.lock();
+        let uploads = &self.remote.uploads;
+        if segments.bytes_in(uploads.stored_end().max(*replicated_end)..end) > self.large_bytes {
+            uploads.request(end);
+        }
         let mut pending = None;
-        for (number, range) in segments.ranges(*replicated_end..end)? {
-            for part in backup_format::split(range, MAX_ROW_BYTES) {
-                let bytes = segments.read_exact(LogPosition::new(number, part.start), part.len())?;
-                let next = LogPosition::new(number, part.end);
-                let body = self.remote.objects.encrypt(&backup_format::row_name(next.0), &bytes);
-                pending.take().map_or(Ok(()), |wait: backup_format::PendingRow<'_>| wait())?;
-                pending = Some(self.store.append(TailRow { start: replicated_end.0, end: next.0, body }));
-                *replicated_end = next;
+        while *replicated_end < end {
+            let stored_end = uploads.stored_end();
+            // Offset 0 is avoided because it marks a row that continues from the previous segment.
+            let overlap_offset = stored_end.offset().saturating_sub(OVERLAP_BYTES).max(1);
+            let start = LogPosition::new(stored_end.segment(), overlap_offset).max(*replicated_end);
+            let read = read_row(segments, start..end.max(stored_end));
+            // Bytes that have reached the backup in the meantime may have been offloaded during the read.
+            if uploads.stored_end() != stored_end {
+                continue;
             }
+            let (next, bytes) = read?;
+            let body = self.remote.objects.encrypt(&backup_format::row_name(next.0), &bytes);
+            pending.take().map_or(Ok(()), |wait: backup_format::PendingRow<'_>| wait())?;
+            pending = Some(self.store.append(TailRow { start: replicated_end.0, end: next.0, body }));
+            *replicated_end = next;
         }
         while_waiting();
         pending.map_or(Ok(()), |wait| wait())
     }
+}
+
+/// Reads as much of the start of `span` as fits in a row. Returns the end position and the bytes.
+fn read_row(segments: &Segments, span: Range<LogPosition>) -> Result<(LogPosition, Vec<u8>)> {
+    let first = segments.ranges(span)?.into_iter().next();
+    let (number, range) = first.ok_or_else(|| Error::corrupt("the end of the log is missing"))?;
+    let len = (range.end - range.start).min(MAX_ROW_BYTES);
+    let bytes = segments.read_exact(LogPosition::new(number, range.start), len as usize)?;
+    Ok((LogPosition::new(number, range.start + len), bytes))
 }

@@ -8,6 +8,7 @@ use crate::log::settings::LogDeps;
 use larder_core::{DAY_NS, Result, SECOND_NS, Timestamp};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The location of a backup, and the dependencies that the application provides for it.
 #[derive(Clone)]
@@ -51,6 +52,35 @@ pub struct BackupSettings {
     pub local_bytes: Option<u64>,
     /// The names of small files directly in the data directory that are backed up too, if they exist.
     pub files: Vec<String>,
+    /// The limits for uploads that bypass a WAL tail.
+    pub bypass: BypassSettings,
+}
+
+/// The limits within which large uploads go straight to the backup, instead of through the WAL tail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BypassSettings {
+    /// Writers wait once this many bytes are in neither place (64 MiB). A commit can be behind as many.
+    pub window_bytes: u64,
+    /// How long writers wait for the backup to advance before they use the WAL tail again (2 s).
+    pub timeout: Duration,
+}
+
+impl BypassSettings {
+    /// Returns the number of bytes without a commit that counts as a large upload.
+    pub(super) fn large_bytes(self) -> u64 {
+        self.window_bytes / 8
+    }
+
+    /// Returns the number of chunk bytes after which a writer syncs, unless it bypasses the WAL tail.
+    pub(super) fn sync_interval_bytes(self) -> u64 {
+        self.window_bytes / 32
+    }
+}
+
+impl Default for BypassSettings {
+    fn default() -> Self {
+        Self { window_bytes: 64 << 20, timeout: Duration::from_secs(2) }
+    }
 }
 
 impl Default for BackupSettings {
@@ -62,6 +92,7 @@ impl Default for BackupSettings {
             offloads: true,
             local_bytes: None,
             files: Vec::new(),
+            bypass: BypassSettings::default(),
         }
     }
 }

@@ -20,8 +20,6 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// The maximum size of a segment part.
-const MAX_PART_BYTES: u32 = 16 << 20;
 /// Small parts are merged up to this size, so that a slowly growing segment has few parts.
 const MAX_MERGED_BYTES: u32 = 1 << 20;
 /// Payloads of at least this size are offloaded and are excluded from segment metadata. Small files stay
@@ -96,12 +94,13 @@ impl ManifestDraft {
         last.map_or(LogPosition(0), |(number, segment)| LogPosition::new(*number, segment.len()))
     }
 
-    /// Uploads the log up to `end`, which must be durable, and the metadata of all earlier segments.
+    /// Uploads the log up to `end`, which must be synced, and the metadata of all earlier segments.
     pub(super) fn upload_log(
         &mut self,
         segments: &Segments,
         remote: &RemoteLog,
         end: LogPosition,
+        max_part_bytes: u32,
     ) -> Result<()> {
         for (number, range) in segments.ranges(self.uploaded_end()..end)? {
             if range.len() <= MAX_MERGED_BYTES as usize {
@@ -109,7 +108,7 @@ impl ManifestDraft {
                 continue;
             }
             let epoch = self.epoch;
-            let ranges: Vec<_> = split(range, MAX_PART_BYTES).collect();
+            let ranges: Vec<_> = split(range, max_part_bytes).collect();
             let parts = in_parallel(&ranges, |part| {
                 let name = manifest::part_name(epoch, number, part);
                 if !self.uploaded_parts.lock().contains(&name) {

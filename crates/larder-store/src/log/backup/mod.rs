@@ -10,6 +10,7 @@
 //!
 //! See `docs/design/backup.md` and `docs/decisions/0600-backup-without-listing.md`.
 
+mod bypass;
 mod claims;
 mod deps;
 mod draft;
@@ -23,7 +24,9 @@ mod verify;
 
 pub use super::backup_format::{ObjectStore, PendingRow, TailRow, TailStore, TrafficStats};
 pub use claims::{CurrentPrimary, current_primary};
-pub use deps::{AcceptedLoss, BackupDeps, BackupRole, BackupSettings, BackupStatus, TrustedTime};
+pub use deps::{
+    AcceptedLoss, BackupDeps, BackupRole, BackupSettings, BackupStatus, BypassSettings, TrustedTime,
+};
 pub use failover::Standby;
 pub use restore::{RestoreMode, RestoreReport, restore, salvage};
 pub use verify::VerifyReport;
@@ -36,6 +39,7 @@ use super::maintenance::access::Throttle;
 use super::settings::{LogDeps, LogSettings};
 use super::slot;
 use crate::chunks::FetchCallback;
+use bypass::Bypass;
 use fetcher::Fetcher;
 use larder_core::{ChunkId, DAY_NS, Error, ErrorKind, Result, Timestamp};
 use offloader::Offloader;
@@ -43,12 +47,11 @@ use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use uploader::{BackupContext, Uploader, Urgency, has_elapsed};
 use verify::Check;
 
-/// The number of chunk bytes written between two checks of free space. With a WAL tail, each check also
-/// replicates the bytes written so far, so a small commit never has to wait for more than this many bytes per
-/// concurrent upload to be replicated.
+/// The number of chunk bytes written between two checks of free space.
 const SPACE_CHECK_INTERVAL_BYTES: u64 = 2 << 20;
 /// Once the WAL tail is this long, chunk writes wait for the backup. This bounds the size of the database and
 /// the duration of a failover.
@@ -70,6 +73,7 @@ pub struct LogBackup {
     uploader: Mutex<Uploader>,
     offloader: Arc<Offloader>,
     fetcher: Arc<Fetcher>,
+    bypass: Bypass,
     /// The maximum size of the log while the drive offloads.
     capacity_bytes: u64,
     /// Bytes of chunks that may be written before the next check.
@@ -136,6 +140,7 @@ pub(super) fn open(
             uploader: Mutex::new(uploader),
             offloader,
             fetcher,
+            bypass: Bypass::default(),
             capacity_bytes,
             bytes_until_check: AtomicU64::new(0),
             automatic_check: Mutex::new(AutomaticCheck::Unknown),
@@ -171,6 +176,16 @@ impl LogBackup {
         }
         let checked = self.check_if_due();
         self.uploader.lock().prune_if_due().and(checked)
+    }
+
+    /// Waits between two calls to [`LogBackup::tick`]. Returns before `timeout` if writers need an upload.
+    pub fn wait_for_work(&self, timeout: Duration) {
+        self.context.remote.uploads.sleep(timeout);
+    }
+
+    /// Ends the current or next [`LogBackup::wait_for_work`].
+    pub fn wake(&self) {
+        self.context.remote.uploads.wake();
     }
 
     /// Starts a quick check of all objects if one is due, and advances the running check.
@@ -424,8 +439,10 @@ impl LogBackup {
         }
         let engine = &self.context.engine;
         self.check_capacity(len)?;
+        let mut interval_bytes = SPACE_CHECK_INTERVAL_BYTES;
         if self.context.tail.is_some() {
-            engine.appender.wait_durable(engine.appender.end())?;
+            interval_bytes = interval_bytes.min(self.context.backup.settings.bypass.sync_interval_bytes());
+            self.bypass.limit_backlog(&self.context)?;
             while self.context.unsent_bytes() > MAX_TAIL_BYTES {
                 if !self.upload_for_writer() {
                     return Err(Error::unavailable(
@@ -440,7 +457,7 @@ impl LogBackup {
             self.offloader.make_room();
         }
         self.bytes_until_check
-            .store(SPACE_CHECK_INTERVAL_BYTES.min(engine.reserve.available_bytes()? / 2), Ordering::Relaxed);
+            .store(interval_bytes.min(engine.reserve.available_bytes()? / 2), Ordering::Relaxed);
         Ok(())
     }
 

@@ -438,10 +438,12 @@ pub(super) fn append_tail(
     if let Some(tail) = tail {
         // Include the row that ends exactly at the end of the backup, so that it can be compared.
         tail.for_each_row(end.0 - 1, &mut |row| {
-            if row.start > end.0 {
+            let bytes = remote.objects.decrypt(&row_name(row.end), row.body)?;
+            // A row skips bytes that were in the backup, so check that this manifest has them too.
+            let first_byte = LogPosition(row.end.saturating_sub(bytes.len() as u64));
+            if row.start > end.0 || first_byte > end && first_byte.offset() > 0 {
                 return Err(gap_error());
             }
-            let bytes = remote.objects.decrypt(&row_name(row.end), row.body)?;
             let new = bytes.len().min(row.end.saturating_sub(end.0) as usize);
             let (overlap, new) = bytes.split_at(bytes.len() - new);
             if row.start < end.0 && !end_marks::ends_with(disk, end, overlap)? {

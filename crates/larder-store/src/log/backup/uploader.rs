@@ -27,6 +27,10 @@ const UPLOAD_MARGIN_NS: i64 = 3 * SECOND_NS;
 /// With a WAL tail, an upload starts as soon as this many bytes are pending, because a failover has to read
 /// them from the database.
 const TAIL_UPLOAD_THRESHOLD_BYTES: u64 = 64 << 20;
+/// The maximum size of a segment part.
+const MAX_PART_BYTES: u32 = 16 << 20;
+/// The same with a WAL tail, where half a bypass window has to keep all concurrent requests busy.
+const MAX_TAIL_PART_BYTES: u32 = 9 << 20;
 /// The primary looks for its own epoch marker once per this many backup intervals, to notice an emptied
 /// bucket.
 const INTERVALS_PER_MARKER_CHECK: i64 = 5;
@@ -159,15 +163,8 @@ impl BackupContext {
             && self.tail.as_ref().is_some_and(|tail| !tail.is_available())
     }
 
-    /// Returns the position up to which the log can be uploaded.
-    fn uploadable_end(&self) -> LogPosition {
-        if self.is_tail_down() { self.engine.appender.durable_end() } else { self.engine.appender.end() }
-    }
-
     fn bytes_since(&self, start: LogPosition) -> u64 {
-        let ranges = self.engine.segments.ranges(start..self.engine.appender.end());
-        // Ignore a segment that cannot be read, because the uploader reports that error.
-        ranges.unwrap_or_default().iter().map(|(_, range)| range.len() as u64).sum()
+        self.engine.segments.bytes_in(start..self.engine.appender.end())
     }
 
     /// Updates the status from a stored manifest.
@@ -229,7 +226,9 @@ impl Uploader {
         while self.upload_next(Urgency::Now)? && context.progress.lock().end < log_end {}
         context.remote.update(|local| local.has_tail = true)?;
         tail.reset(log_end.0)?;
-        context.engine.appender.replicate(Replica::new(tail.clone(), context.remote.clone(), log_end));
+        let large_bytes = context.backup.settings.bypass.large_bytes();
+        let replica = Replica::new(tail.clone(), context.remote.clone(), large_bytes, log_end);
+        context.engine.appender.replicate(replica);
         Ok(())
     }
 
@@ -288,6 +287,16 @@ impl Uploader {
         self.record_outcome(outcome)
     }
 
+    /// Returns the position up to which the log can be uploaded.
+    fn uploadable_end(&self) -> LogPosition {
+        let appender = &self.context.engine.appender;
+        if !self.context.is_tail_down() {
+            return appender.end();
+        }
+        // The backup may already be ahead of the WAL tail.
+        appender.durable_end().max(self.draft.manifest.end.position).max(self.draft.uploaded_end())
+    }
+
     fn record_outcome<T>(&self, outcome: Result<T>) -> Result<T> {
         // A canceled upload says nothing about the health of the object store.
         if stop::check().is_ok() {
@@ -304,7 +313,7 @@ impl Uploader {
     fn try_upload_next(&mut self, urgency: Urgency) -> Result<bool> {
         let context = self.context.clone();
         let now = (context.backup.now)();
-        let log_end = context.uploadable_end();
+        let log_end = self.uploadable_end();
         let mut progress = context.progress.lock();
         let uploaded_end = progress.end;
         let unsent_since =
@@ -325,6 +334,7 @@ impl Uploader {
             has_elapsed(unsent_since, (interval_ns - UPLOAD_MARGIN_NS).max(interval_ns / 2), now)
         });
         let has_backlog = log_end.segment() > uploaded_end.segment()
+            || context.remote.uploads.requested_end() > uploaded_end
             || context.tail.is_some() && context.unsent_bytes() >= TAIL_UPLOAD_THRESHOLD_BYTES;
         let is_urgent =
             is_late || has_backlog || is_first_attempt || context.is_tail_down() || urgency == Urgency::Now;
@@ -531,7 +541,7 @@ impl Uploader {
     fn prepare_entry(&mut self, files: &[(String, Vec<u8>)], now: Timestamp) -> Result<()> {
         let context = self.context.clone();
         let BackupContext { engine, remote, .. } = &*context;
-        let unsent = engine.segments.ranges(self.draft.uploaded_end()..context.uploadable_end())?;
+        let unsent = engine.segments.ranges(self.draft.uploaded_end()..self.uploadable_end())?;
         // When far behind, store a manifest after each segment, so that the segment can be offloaded and is
         // never uploaded twice.
         let limit = unsent.first().filter(|_| unsent.len() > 2);
@@ -544,9 +554,9 @@ impl Uploader {
                 Err(error) if error.kind().is_full() && !unsent.is_empty() => None,
                 taken => taken?,
             };
-        let position = limit.unwrap_or_else(|| context.uploadable_end());
+        let position = limit.unwrap_or_else(|| self.uploadable_end());
         if position > engine.appender.durable_end() {
-            engine.appender.wait_durable(position)?;
+            engine.appender.wait_on_disk(position)?;
         }
         let end_mark =
             context.end_mark(position)?.ok_or_else(|| Error::corrupt("the end of the log is missing"))?;
@@ -564,7 +574,8 @@ impl Uploader {
                 Some(manifest::encode(&BackupEntry::Delta { time: now, end: end_mark, bytes }));
             return Ok(());
         }
-        self.draft.upload_log(&engine.segments, remote, position)?;
+        let max_part_bytes = if context.tail.is_some() { MAX_TAIL_PART_BYTES } else { MAX_PART_BYTES };
+        self.draft.upload_log(&engine.segments, remote, position, max_part_bytes)?;
         self.draft.upload_files(remote, files)?;
         if let Some(snapshot) = snapshot {
             // Trigger a rebuild if the index is damaged. Otherwise no manifest could ever be stored again.
@@ -597,6 +608,8 @@ impl Uploader {
         }
         self.pending_entry = None;
         self.context.update_status(current);
+        // Syncs must learn to skip these bytes before `confirm` allows offloading them.
+        remote.uploads.report_stored(current.end.position);
         self.context.confirm(BackupRole::Primary);
         tail.as_ref()
             .filter(|tail| tail.is_available())

@@ -33,7 +33,7 @@ pub struct TailRow {
     /// The position after this row, greater than `start`.
     pub end: u64,
     /// The log bytes that end at `end`, encrypted with the backup key. At most 4 MiB plus encryption
-    /// overhead.
+    /// overhead. They begin after `start` if the bytes in between were already in the backup.
     pub body: Vec<u8>,
 }
 

@@ -9,6 +9,7 @@ mod encrypted;
 pub(crate) mod local;
 pub(crate) mod manifest;
 pub(crate) mod primaries;
+mod upload_signal;
 
 pub use backends::{ObjectStore, PendingRow, TailRow, TailStore};
 pub use encrypted::TrafficStats;
@@ -27,6 +28,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
+use upload_signal::UploadSignal;
 
 /// The maximum number of concurrent requests per task. Each may hold two copies of a segment part in memory.
 const MAX_CONCURRENT_REQUESTS: usize = 4;
@@ -40,6 +42,7 @@ const MIN_FREE_BYTES: u64 = 256 << 20;
 pub(crate) struct RemoteLog {
     pub objects: EncryptedObjects,
     pub disk: Disk,
+    pub uploads: UploadSignal,
     local: RwLock<Arc<LocalState>>,
     /// Held while the local state is changed.
     save_lock: Mutex<()>,
@@ -71,6 +74,7 @@ impl RemoteLog {
         Self {
             objects,
             disk,
+            uploads: UploadSignal::default(),
             local: RwLock::new(Arc::new(local)),
             save_lock: Mutex::default(),
             meta_fetch_lock: Mutex::default(),

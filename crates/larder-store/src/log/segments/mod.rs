@@ -168,6 +168,12 @@ impl Segments {
         Ok(ranges)
     }
 
+    /// Returns the number of log bytes in `span`, or 0 if a segment cannot be read. Whoever reads the bytes
+    /// reports that error.
+    pub(crate) fn bytes_in(&self, span: Range<LogPosition>) -> u64 {
+        self.ranges(span).unwrap_or_default().iter().map(|(_, range)| range.len() as u64).sum()
+    }
+
     /// Returns true if all segments from `from` to `to` exist.
     pub(crate) fn contains_range(&self, from: u32, to: u32) -> bool {
         from <= to && self.numbers.lock().range(from..=to).count() as u64 == u64::from(to - from) + 1

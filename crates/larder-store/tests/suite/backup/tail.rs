@@ -1,18 +1,25 @@
 //! Tests failover with the WAL tail in a database. Every write that was acknowledged or visible to clients
 //! must be present on the next primary.
 
+mod bypass;
+
 use super::fixture::*;
 use crate::log::fixture as log;
 use larder_core::{Error, ErrorKind, NodeId, Result};
 use larder_store::catalog::Cursor;
 use larder_store::kv::Kv;
 use larder_store::log::LogStore;
-use larder_store::log::backup::{PendingRow, Standby, TailRow, TailStore};
+use larder_store::log::backup::{BypassSettings, PendingRow, Standby, TailRow, TailStore};
 use larder_store::{CatalogChange, ChunkStore};
 use larder_testkit::Random;
+use larder_testkit::objects::Faults;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+/// A window of about eight chunks. Writers do not wait, because the tests run the uploader themselves.
+const TINY_BYPASS: BypassSettings = BypassSettings { window_bytes: 512 << 10, timeout: Duration::ZERO };
 
 #[derive(Clone, Default)]
 struct Database {
@@ -20,6 +27,10 @@ struct Database {
     tail_end: u64,
     rows: Vec<TailRow>,
     is_down: bool,
+    /// The total size of all rows that were ever stored.
+    appended_bytes: usize,
+    /// Runs before each row is stored.
+    before_append: Option<Arc<dyn Fn() + Send + Sync>>,
 }
 
 /// The number of requests, to the database and object store combined, after which a primary is cut off.
@@ -85,10 +96,13 @@ impl TailStore for MemoryTail {
 
     fn append(&self, row: TailRow) -> PendingRow<'_> {
         Box::new(move || {
+            let hook = self.database.lock().before_append.clone();
+            hook.inspect(|hook| hook());
             self.fenced(|database| {
                 assert!(database.tail_end == row.start && row.start < row.end, "rows are contiguous");
                 assert!(row.body.len() < (4 << 20) + (8 << 10));
                 database.tail_end = row.end;
+                database.appended_bytes += row.body.len();
                 database.rows.push(row);
             })
         })
@@ -176,6 +190,9 @@ impl Clients {
         self.read_feed(store)?;
         for _ in 0..random.below(8) {
             let (name, seed) = random_file(random);
+            if machine.settings.bypass == TINY_BYPASS && random.one_in(2) {
+                upload_with_outages(machine, store, seed, random)?;
+            }
             let position = try_write(store, name, seed)?;
             self.writes.push((name, seed));
             if random.one_in(2) {
@@ -199,11 +216,38 @@ impl Clients {
     }
 }
 
+/// Stores the chunk of `seed` as part of a large upload, while the uploader runs now and then and the bucket
+/// comes and goes.
+fn upload_with_outages(machine: &Machine, store: &LogStore, seed: u64, random: &mut Random) -> Result<()> {
+    let lease = store.lease();
+    let count = 1 + random.below(10);
+    let own = random.below(count);
+    for index in 0..count {
+        let seed = if index == own { seed } else { random.next() };
+        store.put(&lease, &id(seed), &body(seed))?;
+        match random.below(8) {
+            0..3 => backup(store).tick()?,
+            3 => drop(backup(store).offload_all()?),
+            4 => {
+                let faults = Faults { busy: 1 + random.below(8), lost_response: 4, ..Faults::default() };
+                machine.objects.set_faults(random.next(), faults);
+                println!("outage: {:?}", backup(store).tick());
+                machine.objects.set_faults(0, Faults::default());
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
 /// Resumes a paused primary, which learns that it has been superseded only when it makes requests.
 fn resume_fenced(machine: &Machine, store: &Arc<LogStore>, clients: &mut Clients, random: &mut Random) {
     let (name, seed) = random_file(random);
     if let Ok(position) = try_write(store, name, seed) {
         clients.writes.push((name, seed));
+        if machine.settings.bypass == TINY_BYPASS {
+            println!("uploaded although fenced: {:?}", backup(store).flush());
+        }
         assert!(!store.is_replicated());
         assert!(store.kv().wait_durable(position).is_err(), "a fenced primary acknowledged a write");
         assert!(store.wait_replicated().is_err());
@@ -211,8 +255,9 @@ fn resume_fenced(machine: &Machine, store: &Arc<LogStore>, clients: &mut Clients
     println!("resumed: {:?} {:?}", try_collect(store).map(drop), machine.expire(store));
 }
 
-fn run_failovers(random: &mut Random) {
-    let first = Machine::without_retention();
+fn run_failovers(random: &mut Random, bypass: BypassSettings) {
+    let mut first = Machine::without_retention();
+    first.settings.bypass = bypass;
     let database = Arc::default();
     let mut clients = Clients::default();
     if random.one_in(2) {
@@ -268,7 +313,13 @@ fn run_failovers(random: &mut Random) {
 #[test]
 fn failover_keeps_every_acknowledged_or_visible_write() {
     let mut random = Random::seeded();
-    (0..rounds(6)).for_each(|_| run_failovers(&mut random));
+    (0..rounds(6)).for_each(|_| run_failovers(&mut random, BypassSettings::default()));
+}
+
+#[test]
+fn failover_keeps_writes_that_bypassed_the_database() {
+    let mut random = Random::seeded();
+    (0..rounds(3)).for_each(|_| run_failovers(&mut random, TINY_BYPASS));
 }
 
 #[test]

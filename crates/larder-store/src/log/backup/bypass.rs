@@ -1,0 +1,85 @@
+//! Paces chunk writers on a drive with a WAL tail, so that large uploads bypass the database.
+//!
+//! The *backlog* is the end of the log that is neither in the WAL tail nor in the backup. A commit has to
+//! wait for the backlog, so writers normally keep it short by syncing. While nobody commits, they leave it to
+//! the uploader instead, and the next sync skips whatever has reached the backup. This module only affects
+//! speed: a sync is correct whatever is decided here.
+//!
+//! See `docs/decisions/0690-large-uploads-bypass-the-database.md`.
+
+use super::uploader::BackupContext;
+use crate::log::engine::Engine;
+use crate::log::format::position::LogPosition;
+use larder_core::Result;
+use parking_lot::Mutex;
+
+/// Decides whether writers sync, or wait for the backup.
+#[derive(Default)]
+pub(super) struct Bypass(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// The end of the log at the previous decision.
+    log_end: LogPosition,
+    /// The end of the last commit at the previous decision.
+    committed_end: LogPosition,
+    /// The number of bytes that still have to go through the database.
+    bytes_until_bypass: u64,
+}
+
+impl Bypass {
+    /// Waits until the backlog is short enough to write more chunks.
+    ///
+    /// # Errors
+    /// `Unavailable` if a sync fails.
+    pub(super) fn limit_backlog(&self, context: &BackupContext) -> Result<()> {
+        let Engine { appender, segments, .. } = &*context.engine;
+        let uploads = &context.remote.uploads;
+        let settings = context.backup.settings.bypass;
+        // Each round waits for one more upload. Only the bytes up to `end` count, so that other writers
+        // cannot keep this one waiting.
+        let end = appender.end();
+        while self.is_open(context) {
+            let stored_end = uploads.stored_end();
+            let backlog_start = stored_end.max(appender.durable_end());
+            // One half of the window is written while the other half is uploaded.
+            if segments.bytes_in(backlog_start.max(uploads.requested_end())..end) >= settings.window_bytes / 2
+            {
+                uploads.request(end);
+            }
+            if segments.bytes_in(backlog_start..end) < settings.window_bytes {
+                return Ok(());
+            }
+            if !uploads.wait_stored_beyond(stored_end, settings.timeout) {
+                self.0.lock().bytes_until_bypass = settings.window_bytes;
+                break;
+            }
+        }
+        appender.wait_durable(end)
+    }
+
+    /// Returns true if the backlog may be left to the uploader.
+    fn is_open(&self, context: &BackupContext) -> bool {
+        let Engine { appender, segments, .. } = &*context.engine;
+        let settings = context.backup.settings.bypass;
+        let mut state = self.0.lock();
+        let committed_end = appender.committed_end().unwrap_or_default();
+        let log_end = appender.end();
+        if state.bytes_until_bypass > 0 {
+            let written_bytes = segments.bytes_in(state.log_end..log_end);
+            state.bytes_until_bypass = state.bytes_until_bypass.saturating_sub(written_bytes);
+        }
+        if committed_end != state.committed_end {
+            // If someone's commit is waiting behind an upload, more of their commits are likely to follow.
+            let is_delayed =
+                segments.bytes_in(appender.durable_end()..committed_end) > settings.large_bytes();
+            let bytes = if is_delayed { settings.window_bytes } else { settings.large_bytes() };
+            state.bytes_until_bypass = state.bytes_until_bypass.max(bytes);
+        }
+        state.log_end = log_end;
+        state.committed_end = committed_end;
+        let is_healthy = context.progress.lock().status.error.is_none();
+        // A backup that has fallen this far behind is slower than the database.
+        state.bytes_until_bypass == 0 && is_healthy && context.unsent_bytes() < 2 * settings.window_bytes
+    }
+}
