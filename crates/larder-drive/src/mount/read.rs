@@ -190,7 +190,9 @@ impl WorkingFile {
             }
             _ => Default::default(),
         };
-        let should_prefetch = offset < end && self.shared.drive.contents().fetcher().is_some();
+        let drive = &self.shared.drive;
+        let should_prefetch =
+            offset < end && (drive.contents().fetcher().is_some() || drive.chunks().has_offloaded());
         let upcoming = if should_prefetch { self.upcoming(&data, offset..end) } else { Chunks::new() };
         let file = self.clone();
         let lease = data.lease.clone();

@@ -161,14 +161,22 @@ impl Fetcher {
         let len = record_end(last).0 - first.position.0;
         self.offloader.make_room_for(len);
         let is_open = || !engine.checkpointer.lock().closing;
-        if is_open()
-            && remote.has_space(len)
-            && let Some(bytes) = remote.read(first.position, len as u32)?
-            && is_open()
-        {
-            remote.write_back(&*engine.segments.file(first.position.segment())?, first.position, &bytes)?;
-            remote.fetched_records.fetch_add(run.len() as u64, Ordering::Relaxed);
+        // The run may have arrived with a region while it was queued.
+        let is_needed = run.iter().any(|(_, at)| engine.segments.is_offloaded(at.position, at.stored_len));
+        if !is_needed || !is_open() || !remote.has_space(len) {
+            return Ok(());
         }
+        let write_back = |at: LogPosition, bytes: &[u8]| {
+            if !is_open() {
+                return Ok(());
+            }
+            remote.write_back(&*engine.segments.file(at.segment())?, at, bytes)
+        };
+        if !remote.fetch_region(first.position, len as u32, write_back)? {
+            let Some(bytes) = remote.read(first.position, len as u32)? else { return Ok(()) };
+            write_back(first.position, &bytes)?;
+        }
+        remote.fetched_records.fetch_add(run.len() as u64, Ordering::Relaxed);
         Ok(())
     }
 }
@@ -177,6 +185,8 @@ impl Queue {
     /// Queues requests for the chunks that are not already being fetched.
     fn add(&mut self, mut chunks: Run) {
         chunks.retain(|(id, _)| !self.waiters.contains_key(id));
+        // Many files are rarely requested in the order in which they were written.
+        chunks.sort_by_key(|(_, location)| location.position);
         let mut runs: Vec<Run> = Vec::new();
         for (id, location) in chunks {
             if self.waiters.insert(id, Vec::new()).is_some() {

@@ -7,6 +7,7 @@
 use super::draft::large_payloads;
 use super::uploader::BackupContext;
 use crate::log::backup_format::{CheckDepth, in_parallel};
+use crate::log::segments::BLOCK_BYTES;
 use larder_core::{Error, ErrorKind, Result, existing, stop};
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
@@ -21,8 +22,6 @@ const CHECKS_PER_HEADROOM: u64 = 8;
 /// Once its large chunks are offloaded, a segment occupies at most its length divided by this, because one 4
 /// KiB block remains per chunk of at least 64 KiB.
 const META_DIVISOR: u64 = 16;
-/// File systems free only whole blocks.
-const BLOCK_BYTES: u32 = 4 << 10;
 
 /// Offloads segments to keep disk space free.
 pub(super) struct Offloader {

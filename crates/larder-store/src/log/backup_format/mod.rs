@@ -22,11 +22,11 @@ use larder_core::{Error, ErrorKind, Result, Stop, stop};
 use local::LocalState;
 use manifest::SegmentMetadata;
 use parking_lot::{Mutex, RwLock};
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::io::IoSlice;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 use upload_signal::UploadSignal;
 
@@ -37,6 +37,15 @@ const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Fetched bytes are written back to disk only if this much space (or an eighth of a small disk) remains
 /// free. This is at least as much as [`super::reserve`] keeps free.
 const MIN_FREE_BYTES: u64 = 256 << 20;
+/// Reads of up to this many bytes cost a round trip rather than bandwidth, and may fetch their whole region.
+const SMALL_READ_BYTES: u32 = 128 << 10;
+/// The size and alignment of a region of a segment.
+const REGION_BYTES: u32 = 2 << 20;
+/// The number of regions that [`RemoteLog::missed_regions`] remembers.
+const MAX_MISSED_REGIONS: usize = 64;
+
+/// The outcome of fetching a region, shared by all readers that wait for it.
+type RegionFetch = Arc<OnceLock<Result<bool>>>;
 
 /// A data directory's view of its backup.
 pub(crate) struct RemoteLog {
@@ -48,6 +57,8 @@ pub(crate) struct RemoteLog {
     save_lock: Mutex<()>,
     /// Held while segment metadata is fetched, so that concurrent readers fetch it only once.
     meta_fetch_lock: Mutex<()>,
+    /// The starts of the regions in which a small read has recently found a hole, oldest first.
+    missed_regions: Mutex<VecDeque<(LogPosition, RegionFetch)>>,
     /// Segments before this one may be deleted. Stays 0 until the backup manifest has been confirmed with the
     /// object store.
     pub removable_before: AtomicU32,
@@ -78,6 +89,7 @@ impl RemoteLog {
             local: RwLock::new(Arc::new(local)),
             save_lock: Mutex::default(),
             meta_fetch_lock: Mutex::default(),
+            missed_regions: Mutex::default(),
             removable_before: AtomicU32::new(0),
             usage: Mutex::default(),
             fetched_records: AtomicU64::new(0),
@@ -146,6 +158,49 @@ impl RemoteLog {
             }
         }
         Ok(Some(bytes))
+    }
+
+    /// Handles a read of `len` offloaded bytes at `start`. The second small read in a region fetches all of
+    /// it and passes it to `write_back`, because files that were written together tend to be read together.
+    /// Returns false if the caller has to fetch its bytes itself.
+    ///
+    /// # Errors
+    /// `Unavailable` if the object store is. Other errors may not concern these bytes, and are ignored.
+    pub(crate) fn fetch_region(
+        &self,
+        start: LogPosition,
+        len: u32,
+        write_back: impl FnOnce(LogPosition, &[u8]) -> Result<()>,
+    ) -> Result<bool> {
+        let Some(segment_len) = self.finished_len(start.segment()) else { return Ok(false) };
+        if len > SMALL_READ_BYTES || start.offset() >= segment_len || !self.has_space(REGION_BYTES.into()) {
+            return Ok(false);
+        }
+        let aligned = start.offset() / REGION_BYTES * REGION_BYTES;
+        // Leave out the segment header, because its presence signals that all metadata is on disk.
+        let region = LogPosition::new(start.segment(), aligned.max(HEADER_BYTES as u32));
+        // Cover every small read that starts in the region.
+        let end = segment_len.min(aligned.saturating_add(REGION_BYTES + SMALL_READ_BYTES));
+        let mut missed = self.missed_regions.lock();
+        let Some((_, fetch)) = missed.iter().find(|(other, _)| *other == region).cloned() else {
+            if missed.len() == MAX_MISSED_REGIONS {
+                missed.pop_front();
+            }
+            missed.push_back((region, Arc::default()));
+            return Ok(false);
+        };
+        drop(missed);
+        let outcome = fetch.get_or_init(|| {
+            let bytes = self.read(region, end.saturating_sub(region.offset()))?;
+            Ok(bytes.is_some_and(|bytes| write_back(region, &bytes).is_ok()))
+        });
+        self.missed_regions.lock().retain(|(_, other)| !Arc::ptr_eq(other, &fetch));
+        match outcome {
+            Err(error) if error.kind() == ErrorKind::Unavailable => {
+                Err(Error::unavailable(error.message()).with_source(error.to_string()))
+            }
+            _ => Ok(matches!(outcome, Ok(true))),
+        }
     }
 
     /// Returns true if `len` fetched bytes may be written back.

@@ -21,6 +21,8 @@ pub(crate) const FOLDER: &str = "segments";
 pub(crate) const SYNC_FAILED: &str = "sync-failed";
 /// The maximum number of open segment files. At 256 MiB each, they cover 64 GiB.
 const MAX_OPEN_FILES: usize = 256;
+/// Holes consist of whole file system blocks of this size.
+pub(crate) const BLOCK_BYTES: u32 = 4 << 10;
 
 /// The segments of a store.
 ///
@@ -332,10 +334,18 @@ impl Segments {
         // location.
         let backup = self.backup.as_ref().filter(|_| self.contains_range(start.segment(), start.segment()));
         let Some(backup) = backup else { return Err(error) };
-        let is_evicted =
-            self.is_meta_missing(start.segment()) || self.is_hole(LogPosition(start.0 + u64::from(len / 2)));
+        let is_evicted = self.is_meta_missing(start.segment()) || self.has_hole(start, len);
         // Another reader may have filled the hole meanwhile. That is not damage.
         if !is_evicted && let Ok(found) = self.read_exact(start, len as usize).and_then(&verify) {
+            return Ok(found);
+        }
+        let write_back =
+            |at: LogPosition, bytes: &[u8]| backup.write_back(&*self.file(at.segment())?, at, bytes);
+        if is_evicted
+            && backup.fetch_region(start, len, write_back)?
+            && let Ok(found) = self.read_exact(start, len as usize).and_then(&verify)
+        {
+            backup.count_fetched(start, true);
             return Ok(found);
         }
         let bytes = match backup.read(start, len) {
@@ -349,8 +359,7 @@ impl Segments {
         let found = verify(bytes.clone())?;
         backup.count_fetched(start, is_evicted);
         if (!is_evicted || backup.has_space(len.into()))
-            && let Err(error) =
-                self.file(start.segment()).and_then(|file| backup.write_back(&file, start, &bytes))
+            && let Err(error) = write_back(start, &bytes)
         {
             tracing::debug!(%error, "fetched record not written back");
         }
@@ -359,13 +368,19 @@ impl Segments {
 
     /// Returns true if the `len` payload bytes of the record at `position` have been offloaded.
     pub(crate) fn is_offloaded(&self, position: LogPosition, len: u32) -> bool {
-        self.is_hole(LogPosition(position.0 + HEADER_BYTES as u64 + u64::from(len / 2)))
+        self.has_hole(LogPosition(position.0 + HEADER_BYTES as u64), len)
     }
 
-    fn is_hole(&self, at: LogPosition) -> bool {
-        let is_finished =
-            self.backup.as_ref().is_some_and(|backup| backup.finished_len(at.segment()).is_some());
-        is_finished && self.file(at.segment()).is_ok_and(|file| file.is_hole(at.offset().into()))
+    fn has_hole(&self, start: LogPosition, len: u32) -> bool {
+        if self.backup.as_ref().is_none_or(|backup| backup.finished_len(start.segment()).is_none()) {
+            return false;
+        }
+        let Ok(file) = self.file(start.segment()) else { return false };
+        // A fetched region can cover either end of a record, and the blocks that a record shares with its
+        // neighbors may be present in any case.
+        let last = len.saturating_sub(1);
+        let probes = [len / 2, 0, last.min(BLOCK_BYTES), last.saturating_sub(BLOCK_BYTES), last];
+        probes.into_iter().any(|probe| file.is_hole(u64::from(start.offset()) + u64::from(probe)))
     }
 
     /// Returns true if segment `number` is fully offloaded, including its metadata.

@@ -3,11 +3,12 @@
 
 use super::fixture::*;
 use crate::log::fixture::{noise, put, set};
+use larder_core::ChunkId;
 use larder_store::ChunkStore;
 use larder_store::log::{LogSettings, LogStore};
 use larder_testkit::objects::RequestCounts;
 use larder_testkit::{Random, scaled};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 
 const MINUTE: i64 = 60 * SECOND;
 
@@ -118,6 +119,66 @@ fn bulk_uploads_take_few_requests_and_chunk_reads_take_one() {
     let got_bytes = counts.get_bytes - before.get_bytes;
     println!("restore: {before:?}; 20 chunks of 256 KiB: {gets} GETs, {got_bytes} bytes");
     assert!((20..=22).contains(&gets) && got_bytes <= 20 * (330 << 10));
+}
+
+/// Stores chunks with these sizes, which must fit in 4 MiB, and restores the drive without their segment.
+fn restored_with(sizes: &[usize]) -> (Machine, Arc<LogStore>, Vec<ChunkId>) {
+    let (machine, store) = server(MINUTE, 4);
+    let ids = (0..).zip(sizes).map(|(seed, size)| put(&store, &noise(seed, *size))).collect();
+    (9000..9002).for_each(|seed| _ = put(&store, &noise(seed, 1 << 20)));
+    machine.advance(8 * DAY);
+    flush(&store);
+    let next = machine.other_machine();
+    let restored = next.restore();
+    (next, restored, ids)
+}
+
+fn fetch(store: &LogStore, ids: &[ChunkId]) {
+    let (sender, receiver) = mpsc::channel();
+    store.fetch(ids, Box::new(move |outcome| drop(sender.send(outcome))));
+    receiver.iter().for_each(|outcome| outcome.expect("the chunks are fetched"));
+}
+
+#[test]
+fn small_files_are_fetched_in_batches_but_a_single_one_is_not() {
+    // A mount reads directly, whereas a download fetches first.
+    for fetches_first in [false, true] {
+        let (machine, store, ids) = restored_with(&[100, 300, 7000, 30_000].repeat(100));
+        let before = machine.objects.counts();
+        for step in 0..ids.len() {
+            let id = ids[(50 + step * 37) % ids.len()];
+            if fetches_first {
+                fetch(&store, &[id]);
+            }
+            store.get(&id).expect("the chunk is readable");
+            assert!(step > 0 || machine.objects.counts().get_bytes - before.get_bytes < 130 << 10);
+        }
+        let counts = machine.objects.counts();
+        assert!((2..=5).contains(&(counts.gets - before.gets)), "{before:?} {counts:?}");
+        assert!(counts.get_bytes - before.get_bytes < 4300 << 10);
+        assert_intact(&store, &Files::new());
+        assert_eq!(backup(&store).status().repaired_chunks, 0);
+    }
+}
+
+#[test]
+fn chunks_requested_in_any_order_share_a_request() {
+    let (machine, store, mut ids) = restored_with(&[150_000; 20]);
+    ids.reverse();
+    let before = machine.objects.counts().gets;
+    fetch(&store, &ids);
+    assert_eq!(machine.objects.counts().gets - before, 1);
+}
+
+#[test]
+fn chunk_that_a_batch_covers_partly_is_not_taken_for_damaged() {
+    let (_machine, store, ids) = restored_with(&[100_000, 100_000, 600_000, 600_000, 1_000_000]);
+    assert_intact(&store, &Files::new());
+    for index in [0, 1, 4] {
+        store.get(&ids[index]).expect("the chunk is readable");
+    }
+    let status = backup(&store).status();
+    assert_eq!((status.fetched_chunks, status.repaired_chunks), (3, 0));
 }
 
 #[test]
