@@ -69,6 +69,7 @@ mod devices {
     mod bandwidth;
     mod cache_size;
     mod clock_jumps;
+    mod compression;
     mod faults;
     mod fetching;
     mod file_status;

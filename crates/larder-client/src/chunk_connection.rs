@@ -7,6 +7,7 @@
 //! See `docs/decisions/0131-dedicated-chunk-connections.md`.
 
 use crate::connection::ApiClient;
+use crate::frames::unpack_frame;
 use crate::rate_limits::{Flow, ResponsePacer};
 use crate::response::{Body, read_head};
 use crate::response_timeout::ResponseTimeout;
@@ -15,7 +16,7 @@ use bytes::Bytes;
 use http::response::Parts;
 use http::{HeaderValue, StatusCode, Uri, Version, header};
 use larder_core::{ChunkId, DeterministicCipher, Error, NodeId, Result};
-use larder_device_proto::{ABSENT_CHUNK, Cancel, ChunkCallback, FileChunk, MAX_CHUNK_BYTES};
+use larder_device_proto::{Cancel, ChunkCallback, FileChunk, FrameHeader, MAX_CHUNK_BYTES};
 use larder_http::client::{CONNECT_TIMEOUT, Stream};
 use parking_lot::Mutex;
 use std::io;
@@ -210,17 +211,13 @@ impl ApiClient {
                 // Each chunk counts against the limits of its own file.
                 response.pacer = self.pacer(Flow::Down(Some(chunks[at].node)), wanted);
             }
-            let length = response.read_exact(4).await?;
-            let length = u32::from_le_bytes(length[..].try_into().expect("four bytes were read"));
-            if length != ABSENT_CHUNK
-                && length as usize
-                    > MAX_CHUNK_BYTES + wanted.slices.map_or(0, |_| DeterministicCipher::OVERHEAD_BYTES)
-            {
+            let header = response.read_exact(FrameHeader::BYTES).await?;
+            let header = FrameHeader::decode(header[..].try_into().expect("a whole header was read"));
+            let length = header.payload_bytes();
+            if length > MAX_CHUNK_BYTES + wanted.slices.map_or(0, |_| DeterministicCipher::OVERHEAD_BYTES) {
                 return Err(self.server.invalid_response("a chunk that is too long"));
             }
-            let chunk =
-                if length == ABSENT_CHUNK { None } else { Some(response.read_exact(length as usize).await?) };
-            on_chunk(at, chunk.map(Bytes::from))?;
+            on_chunk(at, unpack_frame(header, Bytes::from(response.read_exact(length).await?)))?;
         }
         Ok(response)
     }

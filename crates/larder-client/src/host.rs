@@ -10,6 +10,7 @@ use crate::socket::{Received, Socket, SocketReader, SocketWriter};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, NodeId, Result};
 use larder_device_proto::{ChunkCall, ChunkReply, MAX_PEER_LIST_BYTES, SendingPause, WireHostState};
+use larder_store::compression::compress;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -122,10 +123,14 @@ impl HostSession<'_> {
     fn next_reply(&mut self, calls: &Calls) -> Option<Vec<u8>> {
         let mut calls = calls.lock();
         let (call, sent) = calls.front_mut()?;
-        let reply = ChunkReply { number: call.number, index: *sent as u32, body: Bytes::new() };
+        let reply =
+            ChunkReply { number: call.number, index: *sent as u32, is_compressed: false, body: Bytes::new() };
         // The chunk is read into the message, so that it need not be copied there.
         let mut message = reply.encode();
         (self.read_chunk)(call.node, &call.ids[*sent], &mut message);
+        if let Some(body) = compress(&message[ChunkReply::HEADER_BYTES..]) {
+            message = ChunkReply { is_compressed: true, body: body.into(), ..reply }.encode();
+        }
         *sent += 1;
         if *sent == call.ids.len() {
             calls.pop_front();

@@ -35,6 +35,7 @@ mod account;
 mod call_metrics;
 mod chunk_connection;
 mod connection;
+mod frames;
 mod host;
 mod job;
 mod known_hosts;

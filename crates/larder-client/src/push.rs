@@ -2,6 +2,7 @@
 //! `crates/larder-device-proto/PROTOCOL.md` § Writing.
 
 use crate::connection::{ApiRequest, CallOptions};
+use crate::frames::push_frame;
 use crate::origin::{HttpOrigin, decode_change};
 use bytes::Bytes;
 use http::Method;
@@ -38,8 +39,7 @@ impl HttpOrigin {
         let bytes = bodies.iter().map(|body| 4 + body.len()).sum();
         let mut frames = Vec::with_capacity(bytes);
         for body in bodies {
-            frames.extend_from_slice(&(body.len() as u32).to_le_bytes());
-            frames.extend_from_slice(body);
+            push_frame(&mut frames, body);
         }
         debug_assert!(bytes <= MAX_UPLOAD_BYTES + 4 * bodies.len(), "the request exceeds the protocol limit");
         debug_assert!(bodies.len() <= MAX_UPLOAD_CHUNKS, "the request exceeds the protocol limit");

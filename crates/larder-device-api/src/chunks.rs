@@ -146,8 +146,9 @@ fn build_frames(
     chunks: Vec<FrameChunk>,
     pin: SnapshotPin,
 ) -> larder_core::Result<(Frames, Option<u64>)> {
-    let length = total_length(drive, &chunks)?;
-    Ok((Frames { drive: drive.clone(), chunks, _pin: pin }, length))
+    let frames = Frames::new(drive.clone(), chunks, pin)?;
+    let length = frames.total_bytes();
+    Ok((frames, length))
 }
 
 fn frames_response(service: &Service, frames: Frames, length: Option<u64>) -> Response<Body> {
@@ -159,13 +160,4 @@ fn frames_response(service: &Service, frames: Frames, length: Option<u64>) -> Re
         headers.insert(header::CONTENT_LENGTH, length.into());
     }
     response
-}
-
-/// Returns the total length of the frames for these chunks, which saves both ends from using chunked transfer
-/// encoding. Returns `None` if a chunk is damaged, in which case the response is cut off before that chunk.
-fn total_length(drive: &Drive, chunks: &[FrameChunk]) -> larder_core::Result<Option<u64>> {
-    let referenced: Vec<ChunkId> =
-        chunks.iter().filter(|chunk| chunk.is_referenced).map(|chunk| chunk.id).collect();
-    let bodies: Option<u64> = drive.chunks().lengths(&referenced)?.into_iter().sum();
-    Ok(bodies.map(|bytes| bytes + 4 * chunks.len() as u64))
 }

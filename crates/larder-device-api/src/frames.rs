@@ -1,11 +1,9 @@
-//! Streams a batch of chunks in the requested order, each as one frame:
+//! Streams a batch of chunks in the requested order, each as one [frame](FrameHeader).
 //!
-//! | bytes | field |
-//! |---|---|
-//! | 4 | length of the chunk, little endian; 0xFFFFFFFF if the chunk is not available |
-//! | length | the chunk's plaintext bytes |
+//! A chunk that is stored compressed is sent that way, and a chunk that the store found incompressible is not
+//! tried again. Only small chunks, and chunks from a host device, are compressed here.
 //!
-//! Chunks that are in the kernel's page cache are read inline when the socket is ready for them. All others
+//! Plain chunks in the kernel's page cache are read inline when the socket is ready for them. All others
 //! are read in batches on a blocking thread, one batch ahead of the socket. A request therefore holds at most
 //! two batches, and a slow receiver never ties up a thread. Neither does a slow host device: the response
 //! first waits asynchronously for its chunks, and then reads them from memory.
@@ -15,17 +13,18 @@ use futures_util::stream;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use larder_api_common::Body;
-use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result};
-use larder_device_proto::ABSENT_CHUNK;
+use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result, existing};
+use larder_device_proto::FrameHeader;
 use larder_drive::{Drive, SnapshotPin};
 use larder_http::{Job, UserQueue};
+use larder_store::compression::{self, MAX_SMALL_BYTES, MIN_COMPRESSED_BYTES};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
 /// The frame of an unavailable chunk.
-const ABSENT_FRAME: Bytes = Bytes::from_static(&ABSENT_CHUNK.to_le_bytes());
-/// Target size of a batch in bytes. The last chunk may take a batch over this size.
+const ABSENT_FRAME: Bytes = Bytes::from_static(&FrameHeader::Absent.encode());
+/// Target size of a batch in bytes, before compression. The last chunk may take a batch over this size.
 const BATCH_BYTES: usize = 1 << 20;
 /// Number of bytes sent between checks that the device is still authorized.
 const AUTH_CHECK_INTERVAL_BYTES: usize = 4 << 20;
@@ -47,12 +46,27 @@ pub(crate) struct FrameChunk {
     pub(crate) is_referenced: bool,
 }
 
+/// How a chunk is sent, according to the index.
+#[derive(Clone, Copy)]
+enum Encoding {
+    /// Uncompressed, with a payload of this many bytes.
+    Plain(usize),
+    /// In the compressed form in which it is stored. The chunk has this many bytes.
+    Stored(usize),
+    /// Compressed if it shrinks. The store has not tried that, because the chunk is small.
+    Small,
+    /// Compressed if it shrinks. The chunk is not in the store, so it has to come from a device.
+    Remote,
+}
+
 /// The chunks of one request.
 pub(crate) struct Frames {
-    pub(crate) drive: Arc<Drive>,
-    pub(crate) chunks: Vec<FrameChunk>,
+    drive: Arc<Drive>,
+    chunks: Vec<FrameChunk>,
+    /// The encoding of each of the `chunks`.
+    encodings: Vec<Encoding>,
     /// Protects the chunks from being purged.
-    pub(crate) _pin: SnapshotPin,
+    _pin: SnapshotPin,
 }
 
 /// The progress of a response.
@@ -85,6 +99,60 @@ struct FrameStream {
 }
 
 impl Frames {
+    /// Decides how to send each of the `chunks`. Reads the index, so it may block.
+    pub(crate) fn new(drive: Arc<Drive>, chunks: Vec<FrameChunk>, pin: SnapshotPin) -> Result<Self> {
+        let referenced: Vec<ChunkId> =
+            chunks.iter().filter(|chunk| chunk.is_referenced).map(|chunk| chunk.id).collect();
+        let mut lengths = drive.chunks().lengths(&referenced)?.into_iter();
+        let mut encodings = Vec::with_capacity(chunks.len());
+        for chunk in &chunks {
+            let len = if chunk.is_referenced { lengths.next().flatten() } else { Some(0) };
+            encodings.push(match len.map(|len| len as usize) {
+                None => Encoding::Remote,
+                Some(len @ ..MIN_COMPRESSED_BYTES) => Encoding::Plain(len),
+                Some(MIN_COMPRESSED_BYTES..=MAX_SMALL_BYTES) => Encoding::Small,
+                Some(len) if drive.chunks().is_compressed(&chunk.id) => Encoding::Stored(len),
+                Some(len) => Encoding::Plain(len),
+            });
+        }
+        Ok(Self { drive, chunks, encodings, _pin: pin })
+    }
+
+    /// Returns the length of the response, which saves both ends from using chunked transfer encoding.
+    /// Returns `None` if a chunk may be compressed.
+    pub(crate) fn total_bytes(&self) -> Option<u64> {
+        let mut bytes = 0;
+        for encoding in &self.encodings {
+            let Encoding::Plain(len) = encoding else { return None };
+            bytes += (FrameHeader::BYTES + len) as u64;
+        }
+        Some(bytes)
+    }
+
+    /// Appends the frame of the chunk at `position`, and returns the chunk's uncompressed length.
+    fn read_frame(&self, position: usize, out: &mut VecDeque<Bytes>) -> Result<usize> {
+        let FrameChunk { node, id, is_referenced } = self.chunks[position];
+        let encoding = self.encodings[position];
+        if let Encoding::Stored(len) = encoding {
+            match self.drive.chunks().get_compressed(&id) {
+                Ok(Some(payload)) => {
+                    push_frame(out, FrameHeader::Compressed(payload.len()), payload);
+                    return Ok(len);
+                }
+                Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
+                // The regular read follows a moved chunk, and heals or reports a damaged one.
+                Ok(None) | Err(_) => {}
+            }
+        }
+        if is_referenced && let Some(body) = existing(self.drive.contents().chunk_uncached(node, &id))? {
+            let len = body.len();
+            push_chunk(out, body, encoding);
+            return Ok(len);
+        }
+        out.push_back(ABSENT_FRAME);
+        Ok(0)
+    }
+
     /// Returns the response body.
     ///
     /// If a chunk cannot be read, the body is aborted, so that the client does not mistake a partial response
@@ -164,10 +232,13 @@ impl Progress {
     /// Appends the next frame if that is possible without blocking, and returns true if it did.
     fn try_push_frame(&mut self, out: &mut VecDeque<Bytes>) -> bool {
         let FrameChunk { id, is_referenced, .. } = self.frames.chunks[self.position];
+        let encoding = self.frames.encodings[self.position];
         if !is_referenced {
             out.push_back(ABSENT_FRAME);
-        } else if let Some(body) = self.frames.drive.contents().try_chunk_uncached(&id) {
-            push_frame(out, body);
+        } else if matches!(encoding, Encoding::Plain(_) | Encoding::Small)
+            && let Some(body) = self.frames.drive.contents().try_chunk_uncached(&id)
+        {
+            push_chunk(out, body, encoding);
         } else {
             return false;
         }
@@ -199,26 +270,11 @@ impl Progress {
     fn read_batch(&mut self, out: &mut VecDeque<Bytes>) -> Result<()> {
         let mut bytes = 0;
         let max_count = if self.frames.drive.hosted().may_fetch() { FETCH_BATCH_CHUNKS } else { usize::MAX };
-        let end = self.position.saturating_add(max_count);
-        while bytes < BATCH_BYTES
-            && self.position < end
-            && let Some(FrameChunk { node, id, is_referenced }) =
-                self.frames.chunks.get(self.position).copied()
-        {
+        let end = self.position.saturating_add(max_count).min(self.frames.chunks.len());
+        while bytes < BATCH_BYTES && self.position < end {
             self.prefetch_next();
+            bytes += self.frames.read_frame(self.position, out)?;
             self.position += 1;
-            match if is_referenced {
-                self.frames.drive.contents().chunk_uncached(node, &id)
-            } else {
-                Err(Error::not_found(""))
-            } {
-                Ok(body) => {
-                    bytes += body.len();
-                    push_frame(out, body);
-                }
-                Err(error) if error.kind() == ErrorKind::NotFound => out.push_back(ABSENT_FRAME),
-                Err(error) => return Err(error),
-            }
         }
         Ok(())
     }
@@ -239,8 +295,17 @@ impl Progress {
     }
 }
 
-fn push_frame(out: &mut VecDeque<Bytes>, body: Bytes) {
-    let length = u32::try_from(body.len()).expect("a chunk is at most 1 MiB");
-    out.push_back(Bytes::copy_from_slice(&length.to_le_bytes()));
-    out.push_back(body);
+fn push_chunk(out: &mut VecDeque<Bytes>, body: Bytes, encoding: Encoding) {
+    if !matches!(encoding, Encoding::Plain(_))
+        && let Some(payload) = compression::compress(&body)
+    {
+        push_frame(out, FrameHeader::Compressed(payload.len()), payload.into());
+    } else {
+        push_frame(out, FrameHeader::Plain(body.len()), body);
+    }
+}
+
+fn push_frame(out: &mut VecDeque<Bytes>, header: FrameHeader, payload: Bytes) {
+    out.push_back(Bytes::copy_from_slice(&header.encode()));
+    out.push_back(payload);
 }

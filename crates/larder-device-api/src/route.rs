@@ -110,9 +110,11 @@ impl Route {
             Route::Commits => JSON_MEMORY_FACTOR * length.min(MAX_PUSH_BYTES) + RESPONSE_BUDGET_BYTES,
             Route::RegisterHosted => JSON_MEMORY_FACTOR * length.min(MAX_PUSH_BYTES),
             Route::Rules(_) => JSON_MEMORY_FACTOR * length.min(2 * MAX_RECORD_BYTES),
-            // A chunk can take as little as 5 bytes in the request, but its ID takes 32 in the response.
+            // A chunk can take as little as 5 bytes in the request, but its ID takes 32 in the response. Even
+            // a short request can decompress to a whole chunk.
             Route::UploadChunks => {
-                length.min(UPLOAD_MEMORY_BYTES).max(length.saturating_mul(8).min(IDS_MEMORY_BYTES))
+                CHUNK_MAX_BYTES
+                    + length.min(UPLOAD_MEMORY_BYTES).max(length.saturating_mul(8).min(IDS_MEMORY_BYTES))
             }
             Route::MissingChunks => 2 * length.min(MAX_MISSING_QUERY_IDS * CHUNK_ID_BYTES),
             // A single node can have 1 MiB of attributes.

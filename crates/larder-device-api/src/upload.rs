@@ -1,8 +1,8 @@
 //! Receives the chunks that a device uploads ahead of the commit that references them.
 //!
-//! The body is a sequence of frames, each a 4-byte little-endian length followed by a chunk. A blocking job
-//! stores each batch while the next one arrives, so a request holds at most two batches and one incomplete
-//! chunk.
+//! The body is a sequence of [frames](FrameHeader). A blocking job stores each batch while the next one
+//! arrives, and decompresses one chunk at a time. A request therefore holds at most two batches, one
+//! incomplete frame and one decompressed chunk.
 
 use crate::Service;
 use bytes::{Buf, Bytes};
@@ -11,15 +11,14 @@ use larder_api_common::response::{self, BodyReader};
 use larder_api_common::{Body, Failure, Incoming};
 use larder_core::{ChunkId, Error, ErrorKind};
 use larder_device_proto::{
-    CHUNK_ID_BYTES, MAX_CHUNK_BYTES, MAX_MISSING_QUERY_IDS, MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS,
+    CHUNK_ID_BYTES, FrameHeader, MAX_CHUNK_BYTES, MAX_MISSING_QUERY_IDS, MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS,
 };
 use larder_drive::Drive;
 use larder_http::Job;
 use larder_store::Lease;
+use larder_store::compression::{declared_len, decompress};
 use std::sync::Arc;
 
-/// Size of each chunk's length prefix.
-const LENGTH_BYTES: usize = 4;
 /// A batch is stored once it reaches this many bytes. The last chunk may take it over this size.
 const BATCH_BYTES: usize = 1 << 20;
 
@@ -57,7 +56,7 @@ pub(crate) async fn store(
         let drive = service.drive.clone();
         service.queue.call::<_, Error>(move || drive.quota().check_room(growth_bytes)).await?;
     }
-    let limit = MAX_UPLOAD_BYTES + MAX_UPLOAD_CHUNKS * LENGTH_BYTES;
+    let limit = MAX_UPLOAD_BYTES + MAX_UPLOAD_CHUNKS * FrameHeader::BYTES;
     let mut body = BodyReader::new(&head.headers, body, response::BYTES, limit)?;
     let mut upload = ChunkUpload::new(&service);
     let outcome = upload.receive_all(&mut body).await;
@@ -75,7 +74,7 @@ struct ChunkUpload<'a> {
     service: &'a Service,
     lease: Arc<Lease>,
     frame: Frame,
-    batch: Vec<Vec<u8>>,
+    batch: Vec<ReceivedChunk>,
     batch_bytes: usize,
     total_bytes: usize,
     ids: Vec<ChunkId>,
@@ -102,7 +101,7 @@ impl<'a> ChunkUpload<'a> {
         let mut count = 0;
         while let Some(mut data) = body.next_part().await? {
             while let Some(chunk) = self.frame.feed(&mut data)? {
-                self.total_bytes += chunk.len();
+                self.total_bytes += chunk.len;
                 count += 1;
                 if self.total_bytes > MAX_UPLOAD_BYTES || count > MAX_UPLOAD_CHUNKS {
                     let message = format!(
@@ -110,7 +109,7 @@ impl<'a> ChunkUpload<'a> {
                     );
                     return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, ErrorKind::Invalid, message));
                 }
-                self.batch_bytes += chunk.len();
+                self.batch_bytes += chunk.len;
                 self.batch.push(chunk);
                 if self.batch_bytes >= BATCH_BYTES {
                     self.store_batch().await?;
@@ -132,7 +131,7 @@ impl<'a> ChunkUpload<'a> {
         let lease = self.lease.clone();
         let batch = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
-        self.job = Some(self.service.queue.spawn(move || put_batch(&drive, &lease, &batch)));
+        self.job = Some(self.service.queue.spawn(move || put_batch(&drive, &lease, batch)));
         Ok(())
     }
 
@@ -150,35 +149,52 @@ impl<'a> ChunkUpload<'a> {
     }
 }
 
-fn put_batch(drive: &Drive, lease: &Lease, batch: &[Vec<u8>]) -> Result<Vec<ChunkId>, Error> {
-    let longest = batch.iter().map(Vec::len).max().unwrap_or(0);
+fn put_batch(drive: &Drive, lease: &Lease, batch: Vec<ReceivedChunk>) -> Result<Vec<ChunkId>, Error> {
+    let longest = batch.iter().map(|chunk| chunk.len).max().unwrap_or(0);
     drive.quota().check_chunk(longest as u64)?;
-    let store = |body: &Vec<u8>| {
-        let id = ChunkId::from_body(body);
-        drive.chunks().put(lease, &id, body).map(|_| id)
-    };
-    batch.iter().map(store).collect()
+    let mut ids = Vec::with_capacity(batch.len());
+    for ReceivedChunk { payload: mut body, len, is_compressed } in batch {
+        // The sender's compressed bytes are never stored. The hash does not cover them, and they would be
+        // served to every project that has the same chunk.
+        if is_compressed {
+            let invalid = |error| Error::invalid("body: a chunk cannot be decompressed").with_source(error);
+            body = decompress(&body, len).map_err(invalid)?;
+        }
+        let id = ChunkId::from_body(&body);
+        drive.chunks().put(lease, &id, &body)?;
+        ids.push(id);
+    }
+    Ok(ids)
+}
+
+/// A completely received frame.
+struct ReceivedChunk {
+    payload: Vec<u8>,
+    /// The uncompressed length in bytes, which is at least the length of the payload.
+    len: usize,
+    is_compressed: bool,
 }
 
 /// A partially received frame.
 #[derive(Default)]
 struct Frame {
-    length: Vec<u8>,
+    header: Vec<u8>,
     body: Vec<u8>,
 }
 
 impl Frame {
     fn is_empty(&self) -> bool {
-        self.length.is_empty()
+        self.header.is_empty()
     }
 
     /// Moves bytes from `data` into the frame. Returns a chunk once it is complete, or `None` if `data` ran
     /// out first.
-    fn feed(&mut self, data: &mut Bytes) -> Result<Option<Vec<u8>>, Failure> {
-        let needed = LENGTH_BYTES - self.length.len();
-        self.length.extend_from_slice(&data.split_to(needed.min(data.len())));
-        let Ok(length) = <[u8; LENGTH_BYTES]>::try_from(&self.length[..]) else { return Ok(None) };
-        let length = u32::from_le_bytes(length) as usize;
+    fn feed(&mut self, data: &mut Bytes) -> Result<Option<ReceivedChunk>, Failure> {
+        let needed = FrameHeader::BYTES - self.header.len();
+        self.header.extend_from_slice(&data.split_to(needed.min(data.len())));
+        let Ok(header) = <[u8; FrameHeader::BYTES]>::try_from(&self.header[..]) else { return Ok(None) };
+        let header = FrameHeader::decode(header);
+        let length = header.payload_bytes();
         if !(1..=MAX_CHUNK_BYTES).contains(&length) {
             return Err(Failure::invalid(
                 "body",
@@ -193,7 +209,16 @@ impl Frame {
         if self.body.len() < length {
             return Ok(None);
         }
-        self.length.clear();
-        Ok(Some(std::mem::take(&mut self.body)))
+        self.header.clear();
+        let payload = std::mem::take(&mut self.body);
+        let is_compressed = matches!(header, FrameHeader::Compressed(_));
+        let len = if is_compressed { declared_len(&payload).unwrap_or(0) } else { length };
+        if !(length..=MAX_CHUNK_BYTES).contains(&len) {
+            return Err(Failure::invalid(
+                "body",
+                format_args!("expected a compressed chunk to declare {length} to {MAX_CHUNK_BYTES} bytes"),
+            ));
+        }
+        Ok(Some(ReceivedChunk { payload, len, is_compressed }))
     }
 }

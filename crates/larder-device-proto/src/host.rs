@@ -2,6 +2,7 @@
 //! server side of the connection is in `larder-services/src/hosts/link.rs`, and the device side is in
 //! `larder-client`.
 
+use crate::frame::COMPRESSED_BIT;
 use crate::limits::{CHUNK_ID_BYTES, MAX_CHUNK_BYTES, MAX_FETCH_CHUNKS};
 use crate::text::{invalid_input, parse_hash, parse_node_id};
 use crate::{WireManifestRoot, WirePeerAnnouncement};
@@ -174,6 +175,9 @@ pub struct ChunkReply {
     pub number: u32,
     /// The index of the chunk in the request (4 bytes).
     pub index: u32,
+    /// Whether `body` is compressed like the payload of a [frame](crate::FrameHeader::Compressed). This is
+    /// encoded as the highest bit of the index.
+    pub is_compressed: bool,
     /// The chunk data, or empty if the device no longer has the chunk.
     pub body: Bytes,
 }
@@ -184,7 +188,8 @@ impl ChunkReply {
 
     /// Encodes the response.
     pub fn encode(&self) -> Vec<u8> {
-        [&self.number.to_le_bytes()[..], &self.index.to_le_bytes(), &self.body].concat()
+        let index = if self.is_compressed { self.index | COMPRESSED_BIT } else { self.index };
+        [&self.number.to_le_bytes()[..], &index.to_le_bytes(), &self.body].concat()
     }
 
     /// Decodes a response.
@@ -194,7 +199,8 @@ impl ChunkReply {
     pub fn decode(mut bytes: Bytes) -> Result<Self> {
         match (bytes.try_get_u32_le(), bytes.try_get_u32_le()) {
             (Ok(number), Ok(index)) if bytes.len() <= MAX_CHUNK_BYTES => {
-                Ok(Self { number, index, body: bytes })
+                let is_compressed = index & COMPRESSED_BIT != 0;
+                Ok(Self { number, index: index & !COMPRESSED_BIT, is_compressed, body: bytes })
             }
             _ => Err(invalid_input("an invalid chunk")),
         }
@@ -212,7 +218,8 @@ mod tests {
         let bytes = call.encode();
         assert_eq!(bytes[..12], [1, 0, 0, 0, 3, 2, 0, 0, 0, 0, 0, 0]);
         assert_eq!(ChunkCall::decode(&bytes).expect("the call is valid"), call);
-        let reply = ChunkReply { number: 1, index: 2, body: Bytes::from_static(b"abc") };
+        let reply =
+            ChunkReply { number: 1, index: 2, is_compressed: false, body: Bytes::from_static(b"abc") };
         assert_eq!(reply.encode(), b"\x01\0\0\0\x02\0\0\0abc");
         assert_eq!(ChunkReply::decode(reply.encode().into()).expect("the reply is valid"), reply);
         for length in [0, 3, 11, 13, 45] {
@@ -240,7 +247,8 @@ mod tests {
     #[test]
     fn fuzzed_host_messages_never_panic_and_round_trip() {
         let call = ChunkCall { number: 1, node: NodeId(2), ids: vec![ChunkId([7; 32]); 2] };
-        let reply = ChunkReply { number: 1, index: 2, body: Bytes::from_static(b"abc") };
+        let reply =
+            ChunkReply { number: 1, index: 2, is_compressed: false, body: Bytes::from_static(b"abc") };
         fuzz(&[call.encode(), reply.encode()], |bytes| {
             if let Ok(call) = ChunkCall::decode(bytes) {
                 assert_eq!(call.encode(), bytes);

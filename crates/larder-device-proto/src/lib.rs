@@ -29,6 +29,7 @@
 mod cancel;
 mod entry;
 mod file_chunk;
+mod frame;
 mod host;
 mod limits;
 mod messages;
@@ -43,12 +44,13 @@ mod text;
 pub use cancel::Cancel;
 pub use entry::{WireOutboxEntry, WireTimes};
 pub use file_chunk::FileChunk;
+pub use frame::FrameHeader;
 pub use host::{
     ChunkCall, ChunkReply, HostedFile, MAX_HOST_MESSAGE_BYTES, MAX_HOSTED_FILES, SendingPause, WireHostState,
     WireHostedFile, WireHostedFiles,
 };
 pub use limits::{
-    ABSENT_CHUNK, CHUNK_ID_BYTES, MAX_CHUNK_BYTES, MAX_FETCH_CHUNKS, MAX_MISSING_QUERY_IDS, MAX_PUSH_BYTES,
+    CHUNK_ID_BYTES, MAX_CHUNK_BYTES, MAX_FETCH_CHUNKS, MAX_MISSING_QUERY_IDS, MAX_PUSH_BYTES,
     MAX_PUSH_ENTRIES, MAX_SOURCES, MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS, MAX_XATTRS,
 };
 pub use messages::{

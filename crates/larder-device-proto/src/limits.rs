@@ -9,8 +9,6 @@ const MAX_PAGE_BYTES: usize = manifest::PAGE_EXTENTS * manifest::EXTENT_BYTES;
 /// Maximum size of a chunk or manifest page, in bytes.
 pub const MAX_CHUNK_BYTES: usize =
     if chunker::MAX_BYTES > MAX_PAGE_BYTES { chunker::MAX_BYTES } else { MAX_PAGE_BYTES };
-/// The sentinel length that marks a chunk as unavailable.
-pub const ABSENT_CHUNK: u32 = u32::MAX;
 
 /// Maximum number of extended attributes sent or accepted for one node.
 pub const MAX_XATTRS: usize = 4096;

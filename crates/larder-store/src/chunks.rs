@@ -62,6 +62,21 @@ pub trait ChunkStore: Send + Sync {
     /// means that [`ChunkStore::get`] is needed; it does not mean that the chunk is missing.
     fn try_get(&self, id: &ChunkId) -> Option<Bytes>;
 
+    /// Returns true if chunk `id` is stored compressed. Reads only the index.
+    fn is_compressed(&self, _id: &ChunkId) -> bool {
+        false
+    }
+
+    /// Returns chunk `id` in the format of [`compression`](crate::compression), after verifying it. Returns
+    /// `None` if the chunk is missing or is not stored compressed.
+    ///
+    /// # Errors
+    /// Any error from reading the chunk. [`ChunkStore::get`] may still succeed, because it follows a chunk
+    /// that compaction has just moved.
+    fn get_compressed(&self, _id: &ChunkId) -> Result<Option<Bytes>> {
+        Ok(None)
+    }
+
     /// Prefetch hint: the caller will soon read `ids` in this order. Does not wait for any body.
     fn prefetch(&self, ids: &[ChunkId]);
 

@@ -70,6 +70,14 @@ impl ChunkStore for CachedChunks {
         self.chunks.get(id)
     }
 
+    fn is_compressed(&self, id: &ChunkId) -> bool {
+        self.chunks.is_compressed(id)
+    }
+
+    fn get_compressed(&self, id: &ChunkId) -> Result<Option<Bytes>> {
+        self.chunks.get_compressed(id)
+    }
+
     fn try_get(&self, id: &ChunkId) -> Option<Bytes> {
         self.chunks.try_get(id)
     }

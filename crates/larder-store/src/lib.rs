@@ -41,6 +41,7 @@
 pub mod capacity;
 pub mod catalog;
 pub mod chunks;
+pub mod compression;
 mod hosted_cache;
 pub mod kv;
 pub mod kv_catalog;

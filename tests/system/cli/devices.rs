@@ -5,6 +5,8 @@ use crate::support::process;
 use crate::support::server::{LineProcess, PASSWORD, Server, TestEnv};
 use crate::support::websocket::WebSocket;
 use crate::support::world::publish;
+use larder_device_proto::{FrameHeader, MAX_CHUNK_BYTES};
+use larder_store::compression::decompress;
 use larder_testkit::load::assert_within;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -63,10 +65,15 @@ fn a_device_has_access_until_it_is_removed() {
     let mut rest = &batch[..];
     let mut reassembled = Vec::new();
     for id in &ids {
-        let (length, after) = rest.split_first_chunk().expect("the frame has a length");
-        let (chunk, after) = after.split_at(u32::from_le_bytes(*length) as usize);
-        assert_eq!(blake3::hash(chunk).as_bytes(), &id.0);
-        reassembled.extend_from_slice(chunk);
+        let (header, after) = rest.split_first_chunk().expect("the frame has a header");
+        let header = FrameHeader::decode(*header);
+        let (payload, after) = after.split_at(header.payload_bytes());
+        let chunk = match header {
+            FrameHeader::Compressed(_) => decompress(payload, MAX_CHUNK_BYTES).expect("the payload is valid"),
+            _ => payload.to_vec(),
+        };
+        assert_eq!(blake3::hash(&chunk).as_bytes(), &id.0);
+        reassembled.extend_from_slice(&chunk);
         rest = after;
     }
     assert!(reassembled == body && rest.is_empty());

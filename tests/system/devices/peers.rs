@@ -9,9 +9,10 @@ use crate::support::server::TestEnv;
 use crate::support::world::{Device, MIB, World};
 use crate::support::{eventually, within};
 use larder_core::{ChunkId, hex};
-use larder_device_proto::listener_name;
+use larder_device_proto::{FrameHeader, listener_name};
 use larder_http::client::{TrustAnchor, tls_config};
 use larder_policy::peers::BloomFilter;
+use larder_store::compression::decompress;
 use rustls::{ClientConnection, StreamOwned};
 use serde_json::Value;
 use std::fs;
@@ -266,4 +267,19 @@ fn revoked_peer_is_cut_off_within_a_second() {
 #[test]
 fn devices_stop_fetching_from_a_revoked_peer_within_a_second() {
     check_revocation(true);
+}
+
+#[test]
+fn peers_send_text_compressed() {
+    let Some(world) = World::new() else { return };
+    let text = b"a line of text\n".repeat(1000);
+    world.server().client().ok("PUT", "/dav/home/text", &[], &text);
+    let [seeder, reader] = [(); 2].map(|()| world.device());
+    let peer = PeerClient::known_to(&reader.env);
+    fetch(&seeder, "text");
+    assert!(eventually(|| peer.advertises(&text)));
+    let frame = peer.request("POST /chunks/1", &ChunkId::from_body(&text).0).body;
+    let (header, payload) = frame.split_first_chunk().expect("the frame has a header");
+    assert_eq!(FrameHeader::decode(*header), FrameHeader::Compressed(payload.len()));
+    assert!(decompress(payload, text.len()).expect("the payload is valid") == text);
 }

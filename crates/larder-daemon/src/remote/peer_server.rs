@@ -15,13 +15,14 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use larder_client::{Flow, HttpOrigin, RateLimiter};
 use larder_core::{ChunkId, Error, NodeId, Result, hex};
 use larder_device_proto::{
-    ABSENT_CHUNK, CHUNK_ID_BYTES, MAX_FETCH_CHUNKS, SliceRequest, WireListener, is_local, is_same_network,
+    CHUNK_ID_BYTES, FrameHeader, MAX_FETCH_CHUNKS, SliceRequest, WireListener, is_local, is_same_network,
     listener_name,
 };
 use larder_policy::peers::BloomFilter;
 use larder_server::system::accept::next_connection;
 use larder_server::tls::self_signed::{self, EXTERNAL_ADDRESSES, source_address};
 use larder_server::tls::{FINGERPRINT_PREFIX, Tls};
+use larder_store::compression::compress;
 use larder_sync::ServedChunks;
 use rustix::net::sockopt::set_tcp_user_timeout;
 use std::convert::Infallible;
@@ -378,23 +379,26 @@ impl Reply {
     }
 }
 
-/// Reads a chunk into a length-prefixed frame.
+/// Reads a chunk into a frame. The chunk is compressed if it shrinks.
 fn frame(served: &ServedChunks, file: NodeId, id: &ChunkId) -> Vec<u8> {
     let _span = tracing::debug_span!("request", node = %file, chunk = %id).entered();
-    let mut frame = ABSENT_CHUNK.to_le_bytes().to_vec();
+    let mut frame = FrameHeader::Absent.encode().to_vec();
     served.find(file, id, &mut frame);
-    if let Some((length, body)) = frame.split_first_chunk_mut::<4>()
+    if let Some((header, body)) = frame.split_first_chunk_mut()
         && !body.is_empty()
     {
-        *length = (body.len() as u32).to_le_bytes();
+        if let Some(compressed) = compress(body) {
+            return [&FrameHeader::Compressed(compressed.len()).encode()[..], &compressed].concat();
+        }
+        *header = FrameHeader::Plain(body.len()).encode();
     }
     frame
 }
 
 /// Prefixes `body` with its length. `None` produces the marker for an absent chunk.
 fn length_prefixed(body: Option<&[u8]>) -> Vec<u8> {
-    let length = body.map_or(ABSENT_CHUNK, |body| body.len() as u32);
-    [&length.to_le_bytes(), body.unwrap_or_default()].concat()
+    let header = body.map_or(FrameHeader::Absent, |body| FrameHeader::Plain(body.len()));
+    [&header.encode(), body.unwrap_or_default()].concat()
 }
 
 /// The body of a response.

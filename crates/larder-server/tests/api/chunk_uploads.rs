@@ -3,7 +3,7 @@
 
 use crate::support::{TestResponse, World, encode_ids, random};
 use larder_core::ChunkId;
-use larder_device_proto::{MAX_MISSING_QUERY_IDS, MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS};
+use larder_device_proto::{FrameHeader, MAX_MISSING_QUERY_IDS, MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS};
 use larder_testkit::faulty::StoreCall;
 
 const BYTES: &str = "application/octet-stream";
@@ -90,6 +90,27 @@ fn complete_chunks_of_a_broken_body_are_stored() {
         missing(&world, &ann, &[ChunkId::from_body(b"half")]),
         encode_ids(&[ChunkId::from_body(b"half")])
     );
+}
+
+#[test]
+fn limits_apply_to_the_uncompressed_size() {
+    let world = World::new();
+    let ann = world.device("ann");
+    let zeros = |len| zstd::bulk::compress(&vec![0; len], 1).expect("zeros are compressed");
+    let frame = |payload: &[u8]| [&FrameHeader::Compressed(payload.len()).encode(), payload].concat();
+    let largest = zeros(1 << 20);
+    let id = ChunkId::from_body(&vec![0; 1 << 20]);
+    let mut compressor = zstd::bulk::Compressor::new(1).expect("the level is valid");
+    compressor.include_contentsize(false).expect("the size is optional");
+    let undeclared = compressor.compress(&[0; 1000]).expect("zeros are compressed");
+    let truncated = largest[..largest.len() - 1].to_vec();
+    for invalid in [zeros((1 << 20) + 1), zeros(0), largest.repeat(2), undeclared, truncated, random(50)] {
+        upload(&world, &ann, &frame(&invalid)).assert_problem(400, "invalid");
+    }
+    assert_eq!(missing(&world, &ann, &[id]), id.0);
+    assert_eq!(upload(&world, &ann, &frame(&largest).repeat(8)).body, encode_ids(&[id; 8]));
+    assert_eq!(world.drive.chunks().get(&id).expect("the chunk is stored").len(), 1 << 20);
+    upload(&world, &ann, &frame(&largest).repeat(9)).assert_problem(413, "invalid");
 }
 
 #[test]

@@ -29,6 +29,18 @@ fn chunks_are_sent_in_the_requested_order() {
 }
 
 #[test]
+fn small_chunks_are_compressed_if_they_shrink() {
+    let world = World::new();
+    let vic = world.device("vic");
+    for (body, max_bytes) in [(b"a line of text\n".repeat(100), 50), (random(1500), 1504)] {
+        let file = world.put(NodeId::ROOT, "small", &body);
+        let response = world.chunks(&vic, file.id, &world.chunk_ids(&file));
+        assert!(response.body.len() <= max_bytes, "{} bytes", response.body.len());
+        assert_eq!(frames(&response.body), [Some(body)]);
+    }
+}
+
+#[test]
 fn a_chunk_of_another_file_is_not_available() {
     let world = World::new();
     let ann = world.device("ann");

@@ -119,7 +119,7 @@ impl HostDevice {
             while let Some(call) = calls.recv().await {
                 for index in 0..call.ids.len() as u32 {
                     let body = response(&body, count.fetch_add(1, Ordering::Relaxed)).into();
-                    let reply = ChunkReply { number: call.number, index, body };
+                    let reply = ChunkReply { number: call.number, index, is_compressed: false, body };
                     let slot = connection.acquire_slot().await;
                     connection.receive(reply, slot).expect("the chunk was requested");
                 }

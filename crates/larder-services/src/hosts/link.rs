@@ -6,7 +6,8 @@
 use super::deadline::{CallDeadline, POLL_INTERVAL};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, NodeId, Result};
-use larder_device_proto::{ChunkCall, ChunkCallback, ChunkReply, SendingPause};
+use larder_device_proto::{ChunkCall, ChunkCallback, ChunkReply, MAX_CHUNK_BYTES, SendingPause};
+use larder_store::compression::decompress;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -57,6 +58,7 @@ struct PendingCall {
 /// A reply, which occupies a slot until it is dropped.
 struct ReceivedReply {
     body: Bytes,
+    is_compressed: bool,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -127,8 +129,9 @@ impl Link {
         }
         self.received.fetch_add(1, Ordering::Relaxed);
         pending.received += 1;
+        let ChunkReply { body, is_compressed, .. } = reply;
         // This only fails if the call has just finished.
-        drop(pending.sender.send(ReceivedReply { body: reply.body, _slot: permit }));
+        drop(pending.sender.send(ReceivedReply { body, is_compressed, _slot: permit }));
         if pending.received == pending.total {
             state.pending.remove(&reply.number);
         }
@@ -197,7 +200,11 @@ impl Link {
                 return Err(Error::unavailable("the request was canceled"));
             }
             match call.receiver.recv_timeout(POLL_INTERVAL) {
-                Ok(ReceivedReply { body, _slot }) => {
+                Ok(ReceivedReply { mut body, is_compressed, _slot }) => {
+                    // Invalid data is passed on, so that it fails verification like any damaged chunk.
+                    if is_compressed && let Ok(plain) = decompress(&body, MAX_CHUNK_BYTES) {
+                        body = plain.into();
+                    }
                     self.is_stalled.store(false, Ordering::Relaxed);
                     on_chunk(index, Some(body).filter(|body| !body.is_empty()))?;
                     index += 1;
@@ -254,7 +261,12 @@ mod tests {
         let responder = std::thread::spawn(move || {
             let ChunkCall { number, ids, .. } = calls.blocking_recv().expect("the call is sent");
             for (index, body) in [&b"a"[..], b""].into_iter().enumerate() {
-                let reply = ChunkReply { number, index: index as u32, body: Bytes::from_static(body) };
+                let reply = ChunkReply {
+                    number,
+                    index: index as u32,
+                    is_compressed: false,
+                    body: Bytes::from_static(body),
+                };
                 device.receive(reply, slot(&device)).expect("the chunk was requested");
             }
             ids.len()
@@ -277,7 +289,8 @@ mod tests {
         let responder = std::thread::spawn(move || {
             let ChunkCall { number, .. } = calls.blocking_recv().expect("the call is sent");
             for index in 0..2 {
-                let reply = ChunkReply { number, index, body: Bytes::from_static(b"a") };
+                let reply =
+                    ChunkReply { number, index, is_compressed: false, body: Bytes::from_static(b"a") };
                 device.receive(reply, slot(&device)).expect("the chunk was requested");
             }
             let cancelled = calls.blocking_recv().expect("the device is told about the cancellation");
@@ -300,7 +313,7 @@ mod tests {
         let (link, _calls) = link();
         let call = link.start_call(NODE, &[ChunkId([1; 32])]).expect("the call begins");
         for (number, index) in [(call.number + 1, 0), (call.number, 1)] {
-            let reply = ChunkReply { number, index, body: Bytes::new() };
+            let reply = ChunkReply { number, index, is_compressed: false, body: Bytes::new() };
             let rejected = link.receive(reply, slot(&link)).expect_err("it was not requested");
             assert_eq!(rejected.kind(), ErrorKind::Invalid);
         }
@@ -311,7 +324,8 @@ mod tests {
         let (link, _calls) = link();
         let call = link.start_call(NODE, &[ChunkId([1; 32])]).expect("the call begins");
         for _ in 0..3 {
-            let reply = ChunkReply { number: call.number, index: 0, body: Bytes::new() };
+            let reply =
+                ChunkReply { number: call.number, index: 0, is_compressed: false, body: Bytes::new() };
             link.receive(reply, slot(&link)).expect("a late reply is tolerated");
         }
         assert_eq!(link.received.load(Ordering::Relaxed), 1);

@@ -4,7 +4,7 @@
 use super::appender::{ChunkRecord, Payload};
 use super::engine::Engine;
 use super::format::position::LogPosition;
-use super::format::record::{HEADER_BYTES, Header, RecordKind};
+use super::format::record::{HEADER_BYTES, Header, RecordKind, ZSTD};
 use super::reserve::SpaceCheck;
 use super::slot::{self, RecordLocation, Slot};
 use crate::chunks::{Lease, PutOutcome};
@@ -96,6 +96,22 @@ impl Engine {
             self.verified_records.insert(position);
         }
         Ok(body.into())
+    }
+
+    /// Returns the location of chunk `id` if it is stored compressed.
+    pub(crate) fn compressed_location(&self, id: &ChunkId) -> Option<RecordLocation> {
+        self.location(id).ok().flatten().filter(|location| location.flags & ZSTD != 0)
+    }
+
+    /// Returns the verified body of chunk `id` in compressed form, if it is stored that way.
+    ///
+    /// # Errors
+    /// Same as [`Engine::read_chunk`].
+    pub(crate) fn compressed_chunk(&self, id: &ChunkId) -> Result<Option<Bytes>> {
+        let Some(location) = self.compressed_location(id) else { return Ok(None) };
+        let RecordLocation { position, stored_len, raw_len, flags } = location;
+        let verify = |stored| self.codec.verify_compressed(id, flags, raw_len, stored);
+        Ok(Some(self.segments.payload(position, stored_len, verify)?.into()))
     }
 
     /// Returns the verified body of chunk `id` if it is stored uncompressed and unencrypted and is in the

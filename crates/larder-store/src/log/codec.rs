@@ -5,42 +5,21 @@ use super::format::cipher::{self, LogCipher};
 use super::format::edits;
 use super::format::record::{ENCRYPTED, Header, MAX_PAYLOAD_BYTES, ZSTD};
 use super::slot::{self, RecordLocation, Slot};
+use crate::compression::{self, MAX_SMALL_BYTES, decompress};
 use larder_core::{ChunkId, Error, Result};
-use parking_lot::Mutex;
-use zstd::bulk::{Compressor, Decompressor};
-
-/// The zstd level. Level 1 compresses text at 0.33 GiB/s per core and random bytes at 4.7 GiB/s. Level 3
-/// takes twice as long and saves only a few percent more.
-const ZSTD_LEVEL: i32 = 1;
-/// Bodies up to this size are stored uncompressed. A regular file system would use a whole block for them
-/// too.
-const MAX_UNCOMPRESSED_BYTES: usize = 4 << 10;
-/// The size of the sample that is compressed first, to skip bodies that do not shrink.
-const SAMPLE_BYTES: usize = 8 << 10;
-/// Bodies up to this size are compressed without sampling first. Even if they do not shrink, that wastes only
-/// a few microseconds.
-const MAX_UNSAMPLED_BYTES: usize = 4 * SAMPLE_BYTES;
-/// The maximum number of idle zstd contexts that are kept for reuse. Each takes up to 1 MB.
-const MAX_IDLE_CONTEXTS: usize = 8;
 
 /// The value of [`Codec::key_check`] for a store without encryption.
 pub(crate) const NO_KEY: [u8; 8] = [0; 8];
 
-/// Encodes and decodes payloads. Reuses zstd contexts.
+/// Encodes and decodes payloads.
 pub(crate) struct Codec {
     cipher: Option<LogCipher>,
-    compressors: Mutex<Vec<Compressor<'static>>>,
-    decompressors: Mutex<Vec<Decompressor<'static>>>,
 }
 
 impl Codec {
     /// Creates a codec that encrypts with `key`, if there is one.
     pub(crate) fn new(key: Option<&[u8; 32]>) -> Self {
-        Self {
-            cipher: key.map(LogCipher::new),
-            compressors: Mutex::default(),
-            decompressors: Mutex::default(),
-        }
+        Self { cipher: key.map(LogCipher::new) }
     }
 
     /// Returns a value that identifies the key without revealing it, or [`NO_KEY`].
@@ -51,7 +30,7 @@ impl Codec {
     /// Encodes the payload of a CHUNK record. Returns `None` if the payload is `body`, unchanged.
     pub(crate) fn encode_chunk(&self, body: &[u8]) -> Option<Payload> {
         let raw_len = body.len() as u32;
-        let compressed = self.compress(body);
+        let compressed = compress(body);
         let flags = if compressed.is_some() { ZSTD } else { 0 };
         match &self.cipher {
             Some(cipher) => {
@@ -75,20 +54,30 @@ impl Codec {
     ) -> Result<Vec<u8>> {
         let mut body = self.decrypt(flags, stored)?;
         if flags & ZSTD != 0 {
-            body = self.decompress(&body, raw_len as usize)?;
+            body = decompress(&body, raw_len as usize)?;
         }
-        if ChunkId::from_body(&body) == *id {
-            Ok(body)
-        } else {
-            Err(Error::corrupt(format!("chunk {id} is damaged")))
-        }
+        verify(id, &body)?;
+        Ok(body)
+    }
+
+    /// Like [`Codec::decode_chunk`] for a compressed record, but returns the body still compressed.
+    pub(crate) fn verify_compressed(
+        &self,
+        id: &ChunkId,
+        flags: u8,
+        raw_len: u32,
+        stored: Vec<u8>,
+    ) -> Result<Vec<u8>> {
+        let compressed = self.decrypt(flags, stored)?;
+        verify(id, &decompress(&compressed, raw_len as usize)?)?;
+        Ok(compressed)
     }
 
     /// Encodes the payload of a META record. A large payload is compressed only if `may_compress` is true,
     /// because older versions of Larder cannot read compressed META records.
     pub(crate) fn encode_meta(&self, plain: Vec<u8>, may_compress: bool) -> Payload {
         let raw_len = plain.len() as u32;
-        let compressed = may_compress.then(|| self.compress(&plain)).flatten();
+        let compressed = may_compress.then(|| compress(&plain)).flatten();
         let flags = if compressed.is_some() { ZSTD } else { 0 };
         let bytes = compressed.unwrap_or(plain);
         match &self.cipher {
@@ -111,7 +100,7 @@ impl Codec {
         if raw_len > MAX_PAYLOAD_BYTES {
             return Err(Error::corrupt("META record is too long"));
         }
-        self.decompress(&plain, raw_len as usize)
+        decompress(&plain, raw_len as usize)
     }
 
     /// Returns the index slot for a value in the META record of `header`. The slot of a long value only
@@ -143,49 +132,19 @@ impl Codec {
             (None, true) => Err(cipher::decrypt_error("record is encrypted, but there is no key")),
         }
     }
-
-    /// Compresses `body`. Returns `None` if it is too short, or if a sample or the whole body shrinks by less
-    /// than 10%.
-    fn compress(&self, body: &[u8]) -> Option<Vec<u8>> {
-        if body.len() <= MAX_UNCOMPRESSED_BYTES {
-            return None;
-        }
-        let sample = if body.len() <= MAX_UNSAMPLED_BYTES {
-            body
-        } else {
-            let from = (body.len() - SAMPLE_BYTES) / 2;
-            &body[from..from + SAMPLE_BYTES]
-        };
-        let pooled = self.compressors.lock().pop();
-        let mut compressor = pooled.map_or_else(|| Compressor::new(ZSTD_LEVEL), Ok).ok()?;
-        let compressed = match try_compress(&mut compressor, sample) {
-            Some(_) if sample.len() < body.len() => try_compress(&mut compressor, body),
-            compressed => compressed,
-        };
-        let mut pooled = self.compressors.lock();
-        if pooled.len() < MAX_IDLE_CONTEXTS {
-            pooled.push(compressor);
-        }
-        compressed
-    }
-
-    fn decompress(&self, compressed: &[u8], raw_len: usize) -> Result<Vec<u8>> {
-        let corrupt = |e: std::io::Error| Error::corrupt("cannot decompress a record").with_source(e);
-        let pooled = self.decompressors.lock().pop();
-        let mut decompressor = pooled.map_or_else(Decompressor::new, Ok).map_err(corrupt)?;
-        let body = decompressor.decompress(compressed, raw_len).map_err(corrupt)?;
-        let mut pooled = self.decompressors.lock();
-        if pooled.len() < MAX_IDLE_CONTEXTS {
-            pooled.push(decompressor);
-        }
-        Ok(body)
-    }
 }
 
-/// Returns `bytes` in compressed form, or `None` if compression does not save more than 10%.
-fn try_compress(compressor: &mut Compressor<'_>, bytes: &[u8]) -> Option<Vec<u8>> {
-    let compressed = compressor.compress(bytes).ok()?;
-    (compressed.len() < bytes.len() - bytes.len() / 10).then_some(compressed)
+/// Compresses `body`, unless it is small or does not shrink.
+fn compress(body: &[u8]) -> Option<Vec<u8>> {
+    if body.len() > MAX_SMALL_BYTES { compression::compress(body) } else { None }
+}
+
+fn verify(id: &ChunkId, body: &[u8]) -> Result<()> {
+    if ChunkId::from_body(body) == *id {
+        Ok(())
+    } else {
+        Err(Error::corrupt(format!("chunk {id} is damaged")))
+    }
 }
 
 #[cfg(test)]
@@ -197,32 +156,40 @@ mod tests {
     fn only_bodies_longer_than_a_block_are_compressed() {
         let codec = Codec::new(None);
         let text = b"a line of text, and another one\n".repeat(40_000);
-        for len in [1, MAX_UNCOMPRESSED_BYTES, MAX_UNCOMPRESSED_BYTES + 1, 1 << 20, 5000, 40_000, 16 << 10] {
+        for len in [1, MAX_SMALL_BYTES, MAX_SMALL_BYTES + 1, 1 << 20, 5000, 40_000, 16 << 10] {
             let body = &text[..len];
             let compressed = codec.encode_chunk(body);
-            assert_eq!(compressed.is_some(), len > MAX_UNCOMPRESSED_BYTES, "{len} bytes");
+            assert_eq!(compressed.is_some(), len > MAX_SMALL_BYTES, "{len} bytes");
             let Some(Payload { flags, raw_len, bytes, .. }) = compressed else { continue };
             assert!(bytes.len() < len / 10, "{len} bytes became {}", bytes.len());
             let read = codec.decode_chunk(&ChunkId::from_body(body), flags, raw_len, bytes);
             assert!(read.expect("the payload is intact") == body, "{len} bytes");
         }
-        assert_eq!(codec.compressors.lock().len(), 1, "the context is reused");
     }
 
     #[test]
     fn large_batches_are_compressed_only_if_allowed() {
         let text = b"a line of text, and another one\n".repeat(1000);
         for codec in [Codec::new(None), Codec::new(Some(&[7; 32]))] {
-            for (len, may_compress) in
-                [(MAX_UNCOMPRESSED_BYTES, true), (text.len(), true), (text.len(), false)]
-            {
+            for (len, may_compress) in [(MAX_SMALL_BYTES, true), (text.len(), true), (text.len(), false)] {
                 let plain = text[..len].to_vec();
                 let Payload { flags, raw_len, bytes, .. } = codec.encode_meta(plain.clone(), may_compress);
-                let is_compressed = may_compress && len > MAX_UNCOMPRESSED_BYTES;
+                let is_compressed = may_compress && len > MAX_SMALL_BYTES;
                 assert_eq!((flags & ZSTD != 0, bytes.len() < len / 10), (is_compressed, is_compressed));
                 let read = codec.decode_meta(flags, raw_len, bytes);
                 assert!(read.expect("the payload is intact") == plain, "{len} bytes");
             }
+        }
+    }
+
+    #[test]
+    fn compressed_bodies_are_decrypted_and_verified() {
+        let body = b"a line of text, and another one\n".repeat(200);
+        for codec in [Codec::new(None), Codec::new(Some(&[7; 32]))] {
+            let Payload { flags, raw_len, bytes, .. } = codec.encode_chunk(&body).expect("text shrinks");
+            let read = |id| codec.verify_compressed(&id, flags, raw_len, bytes.clone()).ok();
+            assert_eq!(read(ChunkId::from_body(&body)), compress(&body));
+            assert_eq!(read(ChunkId::from_body(b"other")), None);
         }
     }
 

@@ -454,6 +454,15 @@ impl ChunkStore for LogStore {
         body
     }
 
+    fn is_compressed(&self, id: &ChunkId) -> bool {
+        self.engine.compressed_location(id).is_some()
+    }
+
+    fn get_compressed(&self, id: &ChunkId) -> Result<Option<Bytes>> {
+        self.backup.iter().try_for_each(|backup| backup.wait_for_chunk(id))?;
+        self.engine.compressed_chunk(id)
+    }
+
     fn try_get(&self, id: &ChunkId) -> Option<Bytes> {
         self.engine.cached_chunk(id)
     }

@@ -44,6 +44,14 @@ impl<C: ChunkStore> ChunkStore for ProjectChunks<C> {
         self.shared().get(id)
     }
 
+    fn is_compressed(&self, id: &ChunkId) -> bool {
+        self.shared().is_compressed(id) && self.possession.may_read(self.project, id).unwrap_or_default()
+    }
+
+    fn get_compressed(&self, id: &ChunkId) -> Result<Option<Bytes>> {
+        if self.possession.may_read(self.project, id)? { self.shared().get_compressed(id) } else { Ok(None) }
+    }
+
     fn try_get(&self, id: &ChunkId) -> Option<Bytes> {
         let may_read = self.possession.may_read(self.project, id).unwrap_or_default();
         if may_read { self.shared().try_get(id) } else { None }

@@ -51,7 +51,12 @@ fn connect(world: &World, device: &Caller, chunks: &[Vec<u8>]) -> Arc<AtomicUsiz
             for (index, id) in (0..).zip(call.ids) {
                 let chunk =
                     chunks.iter().find(|chunk| ChunkId::from_body(chunk) == id).expect("the chunk is known");
-                let reply = ChunkReply { number: call.number, index, body: chunk.clone().into() };
+                let reply = ChunkReply {
+                    number: call.number,
+                    index,
+                    is_compressed: false,
+                    body: chunk.clone().into(),
+                };
                 count.fetch_add(1, Ordering::Relaxed);
                 let slot = connection.acquire_slot().await;
                 connection.receive(reply, slot).expect("the chunk was requested");

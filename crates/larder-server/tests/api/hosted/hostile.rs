@@ -80,7 +80,7 @@ fn frame_header(length: u64) -> Vec<u8> {
 
 /// Returns a message that responds to request `number` with a chunk.
 fn reply(number: u32, body: &[u8]) -> Vec<u8> {
-    let reply = ChunkReply { number, index: 0, body: body.to_vec().into() }.encode();
+    let reply = ChunkReply { number, index: 0, is_compressed: false, body: body.to_vec().into() }.encode();
     [frame_header(reply.len() as u64), reply].concat()
 }
 

@@ -149,7 +149,7 @@ fn share_cache(
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("the runtime starts");
         while let Some(call) = calls.blocking_recv() {
             counted.fetch_add(usize::from(!call.ids.is_empty()), Ordering::Relaxed);
-            let reply = ChunkReply { number: call.number, index: 0, body: body.into() };
+            let reply = ChunkReply { number: call.number, index: 0, is_compressed: false, body: body.into() };
             connection.receive(reply, runtime.block_on(connection.acquire_slot())).expect("it was requested");
         }
     });

@@ -17,6 +17,7 @@ use larder_core::{
     ChunkId, LazyManifest, Manifest, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, Role, Timestamp,
 };
 use larder_device_api::DeviceApi;
+use larder_device_proto::FrameHeader;
 use larder_drive::{Actor, Clock, Drive, DriveDeps, Frontend, WriteTarget};
 use larder_rest_api::{Rest, RestDeps, RoomToken, UserLimitsHandle};
 use larder_services::{Caller, NewToken, Services, ServicesDeps, ServicesSettings, retry};
@@ -398,14 +399,14 @@ pub fn encode_ids(ids: &[ChunkId]) -> Vec<u8> {
 /// Decodes the frames of a response. Unavailable chunks become `None`.
 pub fn frames(mut bytes: &[u8]) -> Vec<Option<Vec<u8>>> {
     let mut frames = Vec::new();
-    while let Some((length, rest)) = bytes.split_first_chunk::<4>() {
-        let length = u32::from_le_bytes(*length);
-        let body = if length == u32::MAX { None } else { Some(length as usize) };
-        let (body, rest) = body.map_or((None, rest), |length| {
-            let (body, rest) = rest.split_at(length);
-            (Some(body.to_vec()), rest)
+    while let Some((header, rest)) = bytes.split_first_chunk() {
+        let header = FrameHeader::decode(*header);
+        let (payload, rest) = rest.split_at(header.payload_bytes());
+        frames.push(match header {
+            FrameHeader::Absent => None,
+            FrameHeader::Plain(_) => Some(payload.to_vec()),
+            FrameHeader::Compressed(_) => Some(zstd::decode_all(payload).expect("the payload is valid")),
         });
-        frames.push(body);
         bytes = rest;
     }
     assert!(bytes.is_empty(), "an incomplete frame");

@@ -383,3 +383,19 @@ fn a_damaged_attribute_is_listed_and_can_be_replaced() {
     set(b"user.a", b"new");
     assert_eq!(read(), Ok(b"new".to_vec()));
 }
+
+#[test]
+fn damaged_chunks_are_not_returned_in_compressed_form() {
+    let folder = tempfile::tempdir().expect("the temporary folder is created");
+    let store = open(folder.path());
+    let pattern = noise(1, 1000);
+    let body = pattern.repeat(20);
+    let [id, plain] = [&body, &noise(2, 20_000)].map(|body| put(&store, body));
+    assert_eq!([id, plain].map(|id| store.is_compressed(&id)), [true, false]);
+    assert_eq!(store.get_compressed(&plain).expect("the store is readable"), None);
+    let compressed = store.get_compressed(&id).expect("the store is readable").expect("it is compressed");
+    assert!(larder_store::compression::decompress(&compressed, body.len()).expect("it is valid") == body);
+    // zstd does not notice a damaged literal.
+    flip_bit(folder.path(), &pattern[..64], 10);
+    assert_eq!(store.get_compressed(&id).expect_err("the hash differs").kind(), ErrorKind::Corrupt);
+}
