@@ -77,6 +77,7 @@ mod devices {
     mod healing;
     mod history;
     mod indexers;
+    mod listing;
     mod lost_cache;
     mod on_demand;
     mod one_device;

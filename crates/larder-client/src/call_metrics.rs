@@ -8,7 +8,7 @@ use larder_core::{
 };
 use larder_device_proto::{
     Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, Origin, PushOutcome, RemoteProject,
-    RulesRecord, SendingPause, WaitOutcome, WantedSlices,
+    RulesRecord, SendingPause, TreePage, WaitOutcome, WantedSlices,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -95,6 +95,10 @@ impl Origin for CountedOrigin {
 
     fn entries(&self, folder: NodeId, after: Option<&Name>, limit: usize) -> Result<FolderPage> {
         self.count(Call::Entries, |origin| origin.entries(folder, after, limit))
+    }
+
+    fn tree(&self, folders: &[NodeId]) -> Result<TreePage> {
+        self.count(Call::Entries, |origin| origin.tree(folders))
     }
 
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {

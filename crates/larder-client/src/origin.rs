@@ -12,9 +12,9 @@ use larder_core::{
 };
 use larder_device_proto::{
     Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, Origin, PushOutcome, RemoteChange,
-    RemoteProject, RulesRecord, SendingPause, WaitOutcome, WantedSlices, WireChange, WireChanges, WireEntry,
-    WirePage, WireProject, WireResolvedPath, WireRulesUpdate, WireSpace, encode_cursor, escape_bytes,
-    parse_cursor, parse_name, parse_number,
+    RemoteProject, RulesRecord, SendingPause, TreePage, WaitOutcome, WantedSlices, WireChange, WireChanges,
+    WireEntry, WirePage, WireProject, WireResolvedPath, WireRulesUpdate, WireSpace, WireTreePage,
+    WireTreeRequest, encode_cursor, escape_bytes, parse_cursor, parse_name, parse_number,
 };
 use larder_drive::Clock;
 use larder_policy::NetworkMode;
@@ -134,6 +134,20 @@ impl HttpOrigin {
         self.connection.server.invalid_response(description)
     }
 
+    /// Decodes and validates the page of a listing that follows the name `after`.
+    fn decode_page(&self, page: &WirePage, after: Option<&Name>) -> Result<FolderPage> {
+        let entry = |entry: &WireEntry| Ok((parse_name(&entry.name)?, entry.node.decode()?));
+        let entries = page.entries.iter().map(entry).collect::<Result<Vec<_>>>()?;
+        let is_sorted = entries.is_sorted_by(|a: &(Name, _), b: &(Name, _)| a.0 < b.0);
+        let starts_after_cursor =
+            after.is_none_or(|after| entries.first().is_none_or(|(first, _)| first > after));
+        if !is_sorted || !starts_after_cursor || (page.more && entries.is_empty()) {
+            return Err(self.connection.server.invalid_response("an unsorted listing"));
+        }
+        let next = entries.last().filter(|_| page.more).map(|(name, _)| name.clone());
+        Ok(FolderPage { entries, next })
+    }
+
     fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
         self.json(Method::GET, path, Vec::new())
     }
@@ -154,16 +168,21 @@ impl Origin for HttpOrigin {
         let after_param = after.map_or_else(String::new, |name| format!("&after={}", encode_path(&[name])));
         let page: WirePage =
             self.get_with_deadline(&format!("/nodes/{folder}/entries?limit={limit}{after_param}"))?;
-        let entry = |entry: &WireEntry| Ok((parse_name(&entry.name)?, entry.node.decode()?));
-        let entries = page.entries.iter().map(entry).collect::<Result<Vec<_>>>()?;
-        let is_sorted = entries.is_sorted_by(|a: &(Name, _), b: &(Name, _)| a.0 < b.0);
-        let starts_after_cursor =
-            after.is_none_or(|after| entries.first().is_none_or(|(first, _)| first > after));
-        if !is_sorted || !starts_after_cursor || (page.more && entries.is_empty()) {
-            return Err(self.connection.server.invalid_response("an unsorted listing"));
+        self.decode_page(&page, after)
+    }
+
+    fn tree(&self, folders: &[NodeId]) -> Result<TreePage> {
+        let request = WireTreeRequest { folders: folders.iter().map(NodeId::to_string).collect() };
+        let body = serde_json::to_vec(&request).expect("plain values always serialize");
+        let response: WireTreePage = self.json(Method::POST, "/tree", body)?;
+        if !(1..=folders.len()).contains(&response.done) {
+            return Err(self.invalid_response("a wrong number of folders"));
         }
-        let next = entries.last().filter(|_| page.more).map(|(name, _)| name.clone());
-        Ok(FolderPage { entries, next })
+        let mut tree = TreePage { done: response.done, folders: Vec::new() };
+        for folder in response.folders {
+            tree.folders.push((NodeId(parse_number(&folder.id)?), self.decode_page(&folder.page, None)?));
+        }
+        Ok(tree)
     }
 
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {

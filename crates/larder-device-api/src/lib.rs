@@ -152,6 +152,7 @@ impl DeviceApi {
             Route::Project => tree::project(service).await,
             Route::Node(id) => tree::node(service, id).await,
             Route::Entries(id) => tree::entries(service, id, &query).await,
+            Route::Tree => tree::subtrees(service, head, body, &query).await,
             Route::Lookup(id) => tree::lookup(service, id, &query).await,
             Route::Chunks(id) => {
                 chunks::send_batch(service, chunks::read_wanted(id, head, body).await?).await

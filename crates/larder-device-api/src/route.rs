@@ -34,6 +34,7 @@ pub(crate) enum Route {
     Project,
     Node(NodeId),
     Entries(NodeId),
+    Tree,
     Lookup(NodeId),
     Chunks(NodeId),
     Chunk(NodeId, ChunkId),
@@ -71,6 +72,7 @@ impl Route {
     fn parse_in_project(rest: &[&str]) -> Result<Option<Route>, Failure> {
         Ok(Some(match rest {
             [] => Route::Project,
+            ["tree"] => Route::Tree,
             ["changes"] => Route::Changes,
             ["news"] => Route::Notifications,
             ["chunks", "read"] => Route::FileChunks,
@@ -119,7 +121,7 @@ impl Route {
             Route::MissingChunks => 2 * length.min(MAX_MISSING_QUERY_IDS * CHUNK_ID_BYTES),
             // A single node can have 1 MiB of attributes.
             Route::Project | Route::Node(_) => RESPONSE_BUDGET_BYTES,
-            Route::Entries(_) | Route::Lookup(_) | Route::Changes => RESPONSE_BUDGET_BYTES,
+            Route::Entries(_) | Route::Tree | Route::Lookup(_) | Route::Changes => RESPONSE_BUDGET_BYTES,
             Route::Chunks(_) | Route::Chunk(..) | Route::FileChunks => CHUNK_MAX_BYTES,
             _ => 0,
         }
@@ -137,7 +139,7 @@ impl Route {
             | Route::UploadChunks
             | Route::Commits
             | Route::Ranges => "POST",
-            Route::FileChunks | Route::RegisterHosted => "POST",
+            Route::Tree | Route::FileChunks | Route::RegisterHosted => "POST",
             Route::Notifications | Route::HostSocket | Route::Peers => "GET",
             Route::Project
             | Route::Node(_)

@@ -1,19 +1,34 @@
-//! Serves the tree: the project, single nodes, folder listings, and path lookups.
+//! Serves the tree: the project, single nodes, listings of folders and subtrees, and path lookups.
 
 use crate::Service;
 use crate::describe::{RESPONSE_BUDGET_BYTES, describe, json_bytes, linked_node, readable_node};
-use http::{Response, StatusCode};
-use larder_api_common::{Body, Failure, Query, response};
+use http::{Response, StatusCode, request};
+use larder_api_common::{Body, Failure, Incoming, Query, response};
 use larder_core::{Error, ErrorKind, Name, NodeId, Result, stop};
-use larder_device_proto::{WireEntry, WirePage, WireProject, WireResolvedPath, escape_bytes};
+use larder_device_proto::{
+    MAX_TREE_FOLDERS, WireEntry, WirePage, WireProject, WireResolvedPath, WireTreeFolder, WireTreePage,
+    WireTreeRequest, escape_bytes, parse_number,
+};
 use larder_drive::Drive;
 use larder_store::DirEntry;
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
 /// Default number of entries per page.
 const DEFAULT_PAGE_ENTRIES: usize = 1024;
 /// Maximum number of entries per page.
 const MAX_PAGE_ENTRIES: usize = 4096;
+/// Maximum size of a request for subtrees, in bytes. An ID has up to 20 digits.
+const MAX_TREE_REQUEST_BYTES: usize = 32 * MAX_TREE_FOLDERS;
+
+/// What the pages of one response contain so far.
+#[derive(Default)]
+struct Listed {
+    /// The approximate size of their JSON.
+    bytes: usize,
+    /// The folders among their entries.
+    subfolders: VecDeque<NodeId>,
+}
 
 /// Returns the project's root node, the caller's role, and a change feed cursor.
 pub(crate) async fn project(service: Arc<Service>) -> Result<Response<Body>, Failure> {
@@ -46,9 +61,60 @@ pub(crate) async fn entries(
     let accepts_zstd = service.accepts_zstd;
     let list = move || {
         ensure_folder(&drive, id)?;
-        response::large_json(&list_page(&drive, id, after, limit)?, accepts_zstd)
+        response::large_json(&list_page(&drive, id, after, limit, &mut Listed::default())?, accepts_zstd)
     };
     Ok(service.queue.call(list).await?)
+}
+
+/// Lists the requested folders and their descendants, until the response is full.
+pub(crate) async fn subtrees(
+    service: Arc<Service>,
+    head: &request::Parts,
+    body: Incoming,
+    query: &Query<'_>,
+) -> Result<Response<Body>, Failure> {
+    let limit = query.limit(MAX_PAGE_ENTRIES, MAX_PAGE_ENTRIES)?;
+    let request: WireTreeRequest = response::read_json(&head.headers, body, MAX_TREE_REQUEST_BYTES).await?;
+    let roots: Result<Vec<NodeId>> = request.folders.iter().map(|id| parse_number(id).map(NodeId)).collect();
+    let Some(roots) = roots.ok().filter(|roots| (1..=MAX_TREE_FOLDERS).contains(&roots.len())) else {
+        return Err(Failure::invalid("folders", format_args!("expected 1 to {MAX_TREE_FOLDERS} node IDs")));
+    };
+    let drive = service.drive.clone();
+    let accepts_zstd = service.accepts_zstd;
+    let list = move || response::large_json(&list_subtrees(&drive, &roots, limit)?, accepts_zstd);
+    Ok(service.queue.call(list).await?)
+}
+
+/// Lists up to `limit` entries breadth first, so that a large subtree which the device excludes cannot crowd
+/// out the folders that it has requested.
+fn list_subtrees(drive: &Drive, roots: &[NodeId], mut limit: usize) -> Result<WireTreePage> {
+    let mut tree = WireTreePage { done: 0, folders: Vec::new() };
+    let mut listed = Listed::default();
+    // A folder comes up twice if it is below another requested folder, or is moved during the request.
+    let mut seen = HashSet::new();
+    while limit > 0 && listed.bytes <= RESPONSE_BUDGET_BYTES {
+        stop::check()?;
+        let root = roots.get(tree.done).copied();
+        let Some(id) = root.or_else(|| listed.subfolders.pop_front()) else { break };
+        tree.done += usize::from(root.is_some());
+        if !seen.insert(id) {
+            continue;
+        }
+        // Only an ID from the request can refer to something that the device may not see.
+        let checked = if root.is_some() { ensure_folder(drive, id) } else { Ok(()) };
+        match checked.and_then(|()| list_page(drive, id, None, limit, &mut listed)) {
+            Ok(page) => {
+                limit -= page.entries.len();
+                tree.folders.push(WireTreeFolder { id: id.to_string(), page });
+            }
+            Err(error) => match error.kind() {
+                // One folder must not fail the others. The device gets the error when it lists that folder.
+                ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::Corrupt => {}
+                _ => return Err(error),
+            },
+        }
+    }
+    Ok(tree)
 }
 
 fn ensure_folder(drive: &Drive, id: NodeId) -> Result<()> {
@@ -59,9 +125,14 @@ fn ensure_folder(drive: &Drive, id: NodeId) -> Result<()> {
     }
 }
 
-fn list_page(drive: &Drive, id: NodeId, mut after: Option<Name>, limit: usize) -> Result<WirePage> {
+fn list_page(
+    drive: &Drive,
+    id: NodeId,
+    mut after: Option<Name>,
+    limit: usize,
+    total: &mut Listed,
+) -> Result<WirePage> {
     let mut entries = Vec::new();
-    let mut bytes = 0;
     loop {
         // Request one extra entry to find out whether there is another page.
         let mut listed: Vec<DirEntry> = drive.catalog().list(id, after.as_ref(), limit + 1)?;
@@ -70,11 +141,14 @@ fn list_page(drive: &Drive, id: NodeId, mut after: Option<Name>, limit: usize) -
         after = listed.last().map(|last| last.name.clone());
         for entry in listed.into_iter().filter(|entry| !entry.node.draft) {
             stop::check()?;
-            if bytes > RESPONSE_BUDGET_BYTES {
+            if total.bytes > RESPONSE_BUDGET_BYTES {
                 return Ok(WirePage { entries, more: true });
             }
             let node = describe(drive, &entry.node)?;
-            bytes += json_bytes(&node);
+            total.bytes += json_bytes(&node);
+            if entry.node.is_folder() {
+                total.subfolders.push_back(entry.node.id);
+            }
             entries.push(WireEntry { name: escape_bytes(entry.name.as_bytes()), node });
         }
         // Skip a page that only contains drafts, because the client would have no name to continue from.

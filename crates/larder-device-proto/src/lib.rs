@@ -51,16 +51,17 @@ pub use host::{
 };
 pub use limits::{
     CHUNK_ID_BYTES, MAX_CHUNK_BYTES, MAX_FETCH_CHUNKS, MAX_MISSING_QUERY_IDS, MAX_PUSH_BYTES,
-    MAX_PUSH_ENTRIES, MAX_SOURCES, MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS, MAX_XATTRS,
+    MAX_PUSH_ENTRIES, MAX_SOURCES, MAX_TREE_FOLDERS, MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS, MAX_XATTRS,
 };
 pub use messages::{
     WireChange, WireChanges, WireIdRange, WireNotification, WirePage, WireProblem, WireProject,
     WirePushRequest, WirePushResponse, WireRejection, WireResolvedPath, WireRulesUpdate, WireSpace,
+    WireTreeFolder, WireTreePage, WireTreeRequest,
 };
 pub use node::{WireEntry, WireManifestRoot, WireNode};
 pub use origin::{
     ChunkCallback, FeedPage, FolderPage, Origin, PushOutcome, PushRejection, QuotaSpace, RemoteChange,
-    RemoteProject, WaitOutcome,
+    RemoteProject, TreePage, WaitOutcome,
 };
 pub use peers::{
     MAX_PEER_LIST_BYTES, MAX_PEERS, WireLimits, WireListener, WirePeer, WirePeerAnnouncement, WirePeers,

@@ -26,6 +26,31 @@ pub struct WirePage {
     pub more: bool,
 }
 
+/// A request to list folders and their descendants.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WireTreeRequest {
+    /// Between 1 and [`MAX_TREE_FOLDERS`](crate::MAX_TREE_FOLDERS) folder ids, as decimal strings.
+    pub folders: Vec<String>,
+}
+
+/// The JSON form of [`TreePage`](crate::TreePage).
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WireTreePage {
+    /// The number of requested folders that were processed, counting from the first.
+    pub done: usize,
+    /// The listed folders, in breadth-first order.
+    pub folders: Vec<WireTreeFolder>,
+}
+
+/// One folder in a [`WireTreePage`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WireTreeFolder {
+    /// The folder id, as a decimal string.
+    pub id: String,
+    /// The first page of its listing.
+    pub page: WirePage,
+}
+
 /// An entry in the change feed. It carries the resulting state, so applying it twice or late is harmless.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

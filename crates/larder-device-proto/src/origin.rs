@@ -31,6 +31,15 @@ pub struct FolderPage {
     pub next: Option<Name>,
 }
 
+/// The listings of many folders.
+#[derive(Clone, Debug, Default)]
+pub struct TreePage {
+    /// The number of requested folders that were processed, counting from the first. At least 1.
+    pub done: usize,
+    /// Folders with the first page of their entries, in breadth-first order.
+    pub folders: Vec<(NodeId, FolderPage)>,
+}
+
 /// A change on the server. It carries the resulting state, so applying it twice or late is harmless.
 #[derive(Clone, Debug)]
 pub enum RemoteChange {
@@ -119,6 +128,14 @@ pub trait Origin: Send + Sync {
     /// # Errors
     /// `NotFound` or `NotADirectory` if `folder` is missing or is not a folder.
     fn entries(&self, folder: NodeId, after: Option<&Name>, limit: usize) -> Result<FolderPage>;
+
+    /// Lists 1 to [`MAX_TREE_FOLDERS`](crate::MAX_TREE_FOLDERS) folders and then their descendants, as far as
+    /// they fit in one response. A folder that is missing or damaged is left out, and [`Origin::entries`]
+    /// returns the reason.
+    ///
+    /// # Errors
+    /// `NotFound` if the project does not exist.
+    fn tree(&self, folders: &[NodeId]) -> Result<TreePage>;
 
     /// Looks up `name` in `folder`.
     ///

@@ -1,13 +1,15 @@
 //! Crawls all folders of a project in the background, so that the mirror knows every name before the device
-//! goes offline. The crawler simply lists folders through the mirror, which fetches whatever is missing.
-//! `follower` starts the crawler, and the mirror tells it about new folders.
+//! goes offline. The crawler walks the folders that the mirror already has, collects those that were never
+//! listed, and has the mirror load them and their descendants in batches. `follower` starts the crawler, and
+//! the mirror tells it about new folders.
 
 use crate::Mirror;
 use larder_core::{ErrorKind, NodeId, Result};
+use larder_device_proto::MAX_TREE_FOLDERS;
 use larder_drive::{Stoppable, Worker};
 use larder_policy::retry::{MAX_SYNC_DELAY, Retry};
+use larder_store::CatalogChange;
 use larder_store::catalog::entries;
-use larder_store::{Catalog, CatalogChange};
 use parking_lot::{Condvar, Mutex};
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -18,7 +20,7 @@ pub(crate) struct NamespaceCrawler {
 }
 
 struct CrawlTask {
-    mirror: Arc<dyn Catalog>,
+    mirror: Arc<Mirror>,
     state: Mutex<CrawlState>,
     changed: Condvar,
 }
@@ -28,10 +30,18 @@ struct CrawlState {
     /// The ids of the folders to list, which take only 8 bytes each. New files are queued here too, and are
     /// dropped when listing them shows that they are not folders.
     folders: VecDeque<NodeId>,
+    /// The folders that need a request. They wait until `folders` is empty, so that they share requests.
+    unlisted: VecDeque<NodeId>,
     /// The folders already listed. This guarantees termination, because folders can briefly form a cycle
     /// while changes arrive one at a time.
     seen: HashSet<NodeId>,
     stopped: bool,
+}
+
+impl CrawlState {
+    fn is_idle(&self) -> bool {
+        self.folders.is_empty() && self.unlisted.is_empty()
+    }
 }
 
 impl NamespaceCrawler {
@@ -77,29 +87,53 @@ impl CrawlTask {
 
     fn run(&self, jitter: impl Fn() -> u32) {
         let mut retry = Retry::new(MAX_SYNC_DELAY);
-        while let Some(folder) = self.next_folder() {
-            let _span = tracing::debug_span!("crawl", %folder).entered();
-            let Err(error) = self.visit(folder) else {
+        while self.wait_for_work() {
+            let Err(error) = self.step() else {
                 retry.succeeded();
                 continue;
             };
-            // Deleted in the meantime, or not a folder.
-            if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) {
-                continue;
-            }
             tracing::debug!(%error, "namespace crawl failed");
             let mut state = self.state.lock();
-            // Retry it after all others.
-            state.folders.push_front(folder);
             self.changed.wait_while_for(&mut state, |state| !state.stopped, retry.next_delay(jitter()));
         }
     }
 
-    /// Waits for the next folder. Returns `None` once the crawler is stopped.
-    fn next_folder(&self) -> Option<NodeId> {
+    /// Waits until a folder is queued. Returns false once the crawler is stopped.
+    fn wait_for_work(&self) -> bool {
         let mut state = self.state.lock();
-        self.changed.wait_while(&mut state, |state| state.folders.is_empty() && !state.stopped);
-        if state.stopped { None } else { state.folders.pop_back() }
+        self.changed.wait_while(&mut state, |state| state.is_idle() && !state.stopped);
+        !state.stopped
+    }
+
+    /// Handles the next queued folder, or else the next batch of unlisted folders.
+    fn step(&self) -> Result<()> {
+        let _span = tracing::debug_span!("crawl").entered();
+        let Some(folder) = self.state.lock().folders.pop_back() else { return self.load_batch() };
+        // If the mirror cannot be read, `visit` fails too, and schedules a retry.
+        if self.mirror.is_unlisted(folder).unwrap_or(false) {
+            self.state.lock().unlisted.push_back(folder);
+            return Ok(());
+        }
+        self.visit(folder)
+    }
+
+    fn load_batch(&self) -> Result<()> {
+        let batch: Vec<NodeId> = self.state.lock().unlisted.iter().take(MAX_TREE_FOLDERS).copied().collect();
+        let done = match self.mirror.load_subtrees(&batch) {
+            Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
+            // One folder in the response may be the cause, so make progress by listing the first on its own.
+            Err(error) => {
+                tracing::debug!(%error, "cannot load subtrees");
+                1
+            }
+            Ok(done) => done,
+        };
+        for folder in batch.into_iter().take(done) {
+            self.state.lock().unlisted.pop_front();
+            // This fetches anything that the response did not provide for the folder.
+            self.visit(folder)?;
+        }
+        Ok(())
     }
 
     /// Lists a folder, unless that was done before, and queues the folders in it.
@@ -107,9 +141,16 @@ impl CrawlTask {
         if !self.state.lock().seen.insert(folder) {
             return Ok(());
         }
-        self.list(folder).inspect_err(|_| {
-            self.state.lock().seen.remove(&folder);
-        })
+        let Err(error) = self.list(folder) else { return Ok(()) };
+        let mut state = self.state.lock();
+        state.seen.remove(&folder);
+        // Deleted in the meantime, or not a folder.
+        if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) {
+            return Ok(());
+        }
+        // Retry it after all others.
+        state.unlisted.push_back(folder);
+        Err(error)
     }
 
     fn list(&self, folder: NodeId) -> Result<()> {
@@ -128,36 +169,61 @@ impl CrawlTask {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_core::{Name, NodeContent, NodeKind, Timestamp};
-    use larder_store::catalog::NewNode;
+    use larder_core::{NodeKind, Timestamp};
+    use larder_store::KvCatalog;
     use larder_store::memory::MemoryKv;
-    use larder_store::{Commit, Durability, KvCatalog, Op};
+    use larder_testkit::Server;
+    use std::sync::atomic::Ordering;
+
+    fn new_task(server: &Arc<Server>) -> CrawlTask {
+        let catalog = KvCatalog::open(MemoryKv::default(), Timestamp(1), (0, 0)).expect("catalog opens");
+        let mirror = Mirror::open(Arc::new(catalog), server.clone(), || Timestamp(1), 1);
+        let mirror = Arc::new(mirror.expect("the mirror opens"));
+        CrawlTask { mirror, state: Mutex::default(), changed: Condvar::new() }
+    }
+
+    fn crawl(task: &CrawlTask, start: &[NodeId]) -> Result<()> {
+        task.state.lock().folders.extend(start);
+        while !task.state.lock().is_idle() {
+            task.step()?;
+        }
+        Ok(())
+    }
 
     #[test]
     fn only_folders_are_remembered() {
-        let catalog = KvCatalog::open(MemoryKv::default(), Timestamp(1), (0, 0)).expect("catalog opens");
-        let id = catalog.new_id().expect("an id is reserved");
-        let content = NodeContent::File(Default::default());
-        let node = NewNode {
-            id,
-            kind: NodeKind::File,
-            mode: 0o644,
-            uid: 0,
-            gid: 0,
-            content,
-            mtime: None,
-            draft: false,
-        };
-        let name = Name::new("file").expect("the name is valid");
-        let ops = vec![Op::Create { parent: NodeId::ROOT, name, node: Box::new(node) }];
-        let at = Timestamp(1);
-        catalog
-            .commit(Commit { at, op_id: None, preconditions: vec![], ops, durability: Durability::Process })
-            .expect("the change is committed");
-        let shared =
-            CrawlTask { mirror: Arc::new(catalog), state: Mutex::default(), changed: Condvar::new() };
-        assert_eq!(shared.visit(id).expect_err("a file is not a folder").kind(), ErrorKind::NotADirectory);
-        shared.visit(NodeId::ROOT).expect("the folder is listed");
-        assert_eq!(shared.state.lock().seen, HashSet::from([NodeId::ROOT]));
+        let server = Server::new();
+        let file = server.create(NodeId::ROOT, "file", NodeKind::File);
+        let task = new_task(&server);
+        for id in [NodeId::ROOT, file] {
+            crawl(&task, &[id]).expect("the server is reachable");
+        }
+        assert_eq!(task.state.lock().seen, HashSet::from([NodeId::ROOT]));
+    }
+
+    #[test]
+    fn requests_do_not_depend_on_the_shape_of_the_tree() {
+        for fan_out in [1, 2, 10, 100] {
+            let server = Server::new();
+            server.tree_page_entries.store(400, Ordering::Relaxed);
+            let mut folders = vec![NodeId::ROOT];
+            for number in 0..100 {
+                let folder = server.create(folders[number / fan_out], &number.to_string(), NodeKind::Folder);
+                for file in 0..8 {
+                    server.create(folder, &format!("file {file}"), NodeKind::File);
+                }
+                folders.push(folder);
+            }
+            let task = new_task(&server);
+            server.is_unreachable.store(true, Ordering::Relaxed);
+            assert!(crawl(&task, &[NodeId::ROOT]).is_err());
+            server.is_unreachable.store(false, Ordering::Relaxed);
+            let before = server.request_count();
+            crawl(&task, &[]).expect("the crawl resumes");
+            let known: usize = folders.iter().map(|id| entries(&*task.mirror, *id).count()).sum();
+            // Three pages, and the rest of the two folders that they split.
+            let requests = server.request_count() - before;
+            assert!(known == 900 && requests <= 5, "{fan_out}: {known} entries, {requests} requests");
+        }
     }
 }

@@ -43,11 +43,12 @@ enum RequestBody {
 }
 
 /// The endpoints, spelled as in `PROTOCOL.md`. The last one changes the owner's password.
-const EXPECTED: [(&str, RequestBody, Row); 22] = [
+const EXPECTED: [(&str, RequestBody, Row); 23] = [
     ("GET /projects/PROJECT", RequestBody::Nothing, READ),
     ("GET /projects/PROJECT/nodes/ID", RequestBody::Nothing, READ),
     ("GET /projects/PROJECT/nodes/ID/entries", RequestBody::Nothing, READ),
     ("GET /projects/PROJECT/nodes/ID/lookup?path=letter", RequestBody::Nothing, READ),
+    ("POST /projects/PROJECT/tree", RequestBody::Json(r#"{"folders":["1"]}"#), READ),
     ("POST /projects/PROJECT/nodes/ID/chunks", RequestBody::ChunkId, READ),
     ("GET /projects/PROJECT/nodes/ID/chunks/HASH", RequestBody::Nothing, READ),
     ("POST /projects/PROJECT/chunks/read", RequestBody::FileChunk, READ),

@@ -216,3 +216,53 @@ fn wrong_method_response_lists_the_allowed_methods() {
         assert_eq!(response.header("allow"), Some(allow), "{method} {path}");
     }
 }
+
+/// Lists subtrees. Returns the number of processed folders, and the names in each listed folder, followed by
+/// `+` if it has more.
+fn subtrees(world: &World, folders: &[NodeId], limit: usize) -> Value {
+    let body = json!({ "folders": folders.iter().map(NodeId::to_string).collect::<Vec<_>>() }).to_string();
+    let path = format!("/tree?limit={limit}");
+    let tree = world.post(&world.device("vic"), &path, "application/json", body.as_bytes()).json();
+    let pages = tree["folders"].as_array().expect("there is a list").iter().map(|folder| &folder["page"]);
+    let pages = pages.map(|page| names(page).concat() + if page["more"] == true { "+" } else { "" });
+    json!([tree["done"], pages.collect::<Vec<_>>()])
+}
+
+#[test]
+fn subtrees_are_listed_breadth_first_up_to_the_limit() {
+    let world = World::new();
+    let [a, b] = ["a", "b"].map(|name| world.folder(NodeId::ROOT, name).id);
+    let c = world.folder(a, "c").id;
+    let [file, ..] = [(b, "d"), (b, "e"), (c, "f")].map(|(folder, name)| world.put(folder, name, b"x").id);
+    world.draft(c, "draft");
+    assert_eq!(subtrees(&world, &[NodeId::ROOT], 100), json!([1, ["ab", "c", "de", "f"]]));
+    assert_eq!(subtrees(&world, &[NodeId::ROOT], 4), json!([1, ["ab", "c", "d+"]]));
+    assert_eq!(subtrees(&world, &[b, a], 2), json!([1, ["de"]]));
+    assert_eq!(subtrees(&world, &[file, NodeId(999), c, a, a], 100), json!([5, ["f", "c"]]));
+
+    world.commit(vec![Op::Unlink { parent: NodeId::ROOT, name: name("a"), mode: Unlink::Tree }]);
+    let root = larder_core::DrivePath::parse("").expect("the path is valid");
+    let history = world.drive.history();
+    let deleted = history.deleted_in(&root, None, 1).expect("the folder is readable").entries;
+    history.purge_deleted(&support::actor(), &deleted[0].deletion).expect("the folder is purged");
+    assert_eq!(subtrees(&world, &[a, c], 100), json!([2, []]));
+}
+
+#[test]
+fn requests_and_responses_for_subtrees_are_bounded() {
+    let world = World::new();
+    let ann = world.device("ann");
+    let request = |folders: &[&str]| {
+        world.post(&ann, "/tree", "application/json", json!({ "folders": folders }).to_string().as_bytes())
+    };
+    for folders in [&[][..], &["x"], &["1"; 1025]] {
+        request(folders).assert_problem(400, "invalid");
+    }
+    let mut node = NodeId::ROOT;
+    for _ in 0..100 {
+        node = world.folder(node, "folder").id;
+        let value = Some(vec![7; 60_000]);
+        world.commit(vec![Op::SetXattr { node, name: b"user.a".to_vec(), value, mode: XattrMode::Any }]);
+    }
+    assert_eq!(request(&["1"]).body.len() >> 20, 4, "the whole tree has 8 MB");
+}

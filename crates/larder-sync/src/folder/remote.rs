@@ -3,11 +3,11 @@
 use super::filter::Filter;
 use super::journal::{FeedPosition, Journal};
 use super::pair::START_OVER_HINT;
-use crate::parallel::walk_levels;
+use crate::parallel::{MAX_THREADS, walk_levels};
 use larder_core::{
     Cursor, Error, ErrorKind, Name, Node, NodeContent, NodeId, NodeWithXattrs, Result, Timestamp,
 };
-use larder_device_proto::{FeedPage, Origin, RemoteChange};
+use larder_device_proto::{FeedPage, FolderPage, MAX_TREE_FOLDERS, Origin, RemoteChange};
 use larder_policy::folder_sync::path::{ancestors, below, join};
 use larder_policy::folder_sync::{Attributes, Item, ItemContent, ItemId, SideState, TreePath};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -249,56 +249,17 @@ impl RemoteTree<'_> {
 
     /// Compares everything below `folders` by listing it.
     fn list(&self, folders: Vec<Subfolder>, state: &mut RemoteState) -> Result<()> {
-        let found = walk_levels(folders, |(folder, id)| self.visit(&folder, id))?;
-        for (path, node) in found.into_iter().flatten() {
+        let is_excluded = |path: &[u8], is_folder| self.is_excluded(path, is_folder);
+        for (path, node) in list_tree(self.origin, self.folder, folders, &is_excluded)? {
             state.record_times(&node.node);
             self.record_item(&path, self.item(&node), &mut state.changes);
         }
         Ok(())
     }
 
-    /// Returns the subfolders of a folder, and all of its entries.
-    fn visit(&self, folder: &[u8], id: NodeId) -> Result<(Vec<Subfolder>, Vec<Entry>)> {
-        let mut subfolders = Vec::new();
-        let mut found = Vec::new();
-        for (name, node) in self.entries(id)? {
-            let path = join(folder, name.as_bytes());
-            let is_folder = node.node.is_folder();
-            if self.is_excluded(&path, is_folder) {
-                continue;
-            }
-            if is_folder {
-                subfolders.push((path.clone(), node.node.id));
-            }
-            found.push((path, node));
-        }
-        Ok((subfolders, found))
-    }
-
     /// Returns true if `path` is excluded. Assumes that none of its ancestors is excluded.
     fn is_excluded(&self, path: &[u8], is_folder: bool) -> bool {
         self.journal.synced(path).is_none() && self.filter.excludes(path, is_folder)
-    }
-
-    fn entries(&self, folder: NodeId) -> Result<Vec<(Name, NodeWithXattrs)>> {
-        let mut entries = Vec::new();
-        let mut after = None;
-        loop {
-            let page = match self.origin.entries(folder, after.as_ref(), PAGE_SIZE) {
-                Err(error) if error.kind() == ErrorKind::NotFound && folder != self.folder => {
-                    // The folder was deleted after its parent was listed. A user who was removed from the
-                    // project gets the same error, so check that the project is still accessible.
-                    self.origin.project()?;
-                    return Ok(Vec::new());
-                }
-                page => page?,
-            };
-            entries.extend(page.entries);
-            after = page.next;
-            if after.is_none() {
-                return Ok(entries);
-            }
-        }
     }
 
     /// Records the current item at `path` if it differs from the common state.
@@ -339,6 +300,82 @@ impl RemoteTree<'_> {
         }
         Some(item)
     }
+}
+
+/// Lists everything below `folders`, which are `root` or folders in it, in no particular order. `is_excluded`
+/// receives each path and whether it is a folder.
+///
+/// # Errors
+/// `NotFound` if `root` has been deleted, or any error from the server.
+fn list_tree(
+    origin: &dyn Origin,
+    root: NodeId,
+    folders: Vec<Subfolder>,
+    is_excluded: &(dyn Fn(&[u8], bool) -> bool + Sync),
+) -> Result<Vec<Entry>> {
+    // Lists as much as fits in one response, and returns batches of the folders that remain.
+    let visit = |mut folders: Vec<Subfolder>| {
+        let ids: Vec<NodeId> = folders.iter().map(|(_, id)| *id).collect();
+        let tree = origin.tree(&ids)?;
+        let mut pages: HashMap<NodeId, FolderPage> = tree.folders.into_iter().collect();
+        let mut remaining = folders.split_off(tree.done);
+        let mut found = Vec::new();
+        while let Some((folder, id)) = folders.pop() {
+            let listed = match pages.remove(&id) {
+                Some(page) => finish_listing(origin, id, page),
+                // A folder that the server left out must not be mistaken for an empty one.
+                None => list_folder(origin, id),
+            };
+            let entries = match listed {
+                Err(error) if error.kind() == ErrorKind::NotFound && id != root => {
+                    // The folder was deleted after its parent was listed. A user who was removed from the
+                    // project gets the same error, so check that the project is still accessible.
+                    origin.project()?;
+                    Vec::new()
+                }
+                entries => entries?,
+            };
+            for (name, node) in entries {
+                let path = join(&folder, name.as_bytes());
+                let is_folder = node.node.is_folder();
+                if is_excluded(&path, is_folder) {
+                    continue;
+                }
+                if is_folder {
+                    let queue = if pages.contains_key(&node.node.id) { &mut folders } else { &mut remaining };
+                    queue.push((path.clone(), node.node.id));
+                }
+                found.push((path, node));
+            }
+        }
+        let batch_len = remaining.len().div_ceil(MAX_THREADS).clamp(1, MAX_TREE_FOLDERS);
+        Ok((batches(&remaining, batch_len), found))
+    };
+    Ok(walk_levels(batches(&folders, MAX_TREE_FOLDERS), visit)?.into_iter().flatten().collect())
+}
+
+fn batches(folders: &[Subfolder], len: usize) -> Vec<Vec<Subfolder>> {
+    folders.chunks(len).map(<[Subfolder]>::to_vec).collect()
+}
+
+/// Returns all entries of one folder.
+pub(super) fn list_folder(origin: &dyn Origin, folder: NodeId) -> Result<Vec<(Name, NodeWithXattrs)>> {
+    finish_listing(origin, folder, origin.entries(folder, None, PAGE_SIZE)?)
+}
+
+/// Returns the entries of `page` and of all later pages of `folder`.
+fn finish_listing(
+    origin: &dyn Origin,
+    folder: NodeId,
+    page: FolderPage,
+) -> Result<Vec<(Name, NodeWithXattrs)>> {
+    let FolderPage { mut entries, mut next } = page;
+    while let Some(after) = next {
+        let page = origin.entries(folder, Some(&after), PAGE_SIZE)?;
+        entries.extend(page.entries);
+        next = page.next;
+    }
+    Ok(entries)
 }
 
 /// Converts a node to a sync item. Returns `None` for special files.

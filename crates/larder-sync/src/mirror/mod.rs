@@ -2,7 +2,8 @@
 //! been acknowledged yet.
 //!
 //! - `catalog` defines [`Mirror`], including the single function that stores server state (a `ServerUpdate`,
-//!   from `update`). `single_flight` deduplicates concurrent requests about a folder.
+//!   from `update`). `single_flight` deduplicates concurrent requests about a folder. `subtrees` loads many
+//!   folders with one request.
 //! - `exchange` applies the change feed and pushes outbox entries, which `claim` freezes while they are in
 //!   flight. `ids` allocates node ids, and `sent_times` supplies the timestamps that a device sends.
 //! - `reconcile` compares the entire mirror with the server, and `reconcile_progress` tracks its progress.
@@ -22,6 +23,7 @@ mod reconcile;
 mod reconcile_progress;
 mod sent_times;
 mod single_flight;
+mod subtrees;
 mod update;
 
 pub use catalog::Mirror;

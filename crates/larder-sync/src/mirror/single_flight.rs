@@ -97,6 +97,16 @@ impl SingleFlight {
         Ok(FlightGuard { single_flight: self, folder })
     }
 
+    /// Like [`SingleFlight::acquire`], but returns `None` instead of waiting.
+    pub(super) fn try_acquire(&self, folder: NodeId) -> Option<FlightGuard<'_>> {
+        let mut state = self.state.lock();
+        if state.folders.contains_key(&folder) {
+            return None;
+        }
+        state.folders.insert(folder, FeedReports::default());
+        Some(FlightGuard { single_flight: self, folder })
+    }
+
     /// Records names and nodes that the feed reported, for callers whose response may be older.
     pub(super) fn record_feed_changes(&self, changes: &[RemoteChange]) {
         let mut state = self.state.lock();

@@ -6,6 +6,7 @@ mod deletions;
 mod faults;
 mod histories;
 mod interrupted;
+mod listing;
 mod merges;
 mod patterns;
 mod safety;

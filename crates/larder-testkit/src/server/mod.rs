@@ -9,13 +9,13 @@ use larder_core::{
 };
 use larder_device_proto::{
     FeedPage, FileChunk, FolderPage, HostedFile, MAX_FETCH_CHUNKS, Origin, PushOutcome, PushRejection,
-    RemoteChange, RemoteProject, RulesRecord, WaitOutcome,
+    RemoteChange, RemoteProject, RulesRecord, TreePage, WaitOutcome,
 };
 use larder_store::catalog::{CatalogFeed, Cursor, NewNode, OutboxEntry, OutboxStep, Unlink};
 use larder_store::memory::MemoryKv;
 use larder_store::{Catalog, CatalogChange, Commit, Durability, KvCatalog, Op};
 use parking_lot::Mutex;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -48,6 +48,9 @@ pub struct Server {
     pub catalog: KvCatalog,
     time: AtomicU64,
     request_count: AtomicUsize,
+    /// The maximum number of entries in a page of the tree. The default is so low that small trees take
+    /// several pages.
+    pub tree_page_entries: AtomicUsize,
     /// Runs once, between reading a page and returning it.
     pub after_listing: Mutex<Option<ServerHook>>,
     /// Runs once, between applying changes and reading their result.
@@ -92,6 +95,7 @@ impl Server {
             catalog,
             time: AtomicU64::new(1),
             request_count: AtomicUsize::new(0),
+            tree_page_entries: AtomicUsize::new(8),
             after_listing: Mutex::default(),
             after_push: Mutex::default(),
             locked: Mutex::default(),
@@ -156,6 +160,15 @@ impl Server {
         let names = self.catalog.xattrs(id)?;
         let xattrs = names.into_iter().map(|name| Ok((name.clone(), self.catalog.xattr(id, &name)?)));
         Ok(NodeWithXattrs::new(node, xattrs.collect::<Result<_>>()?))
+    }
+
+    fn page(&self, folder: NodeId, after: Option<&Name>, limit: usize) -> Result<FolderPage> {
+        let mut listed = self.catalog.list(folder, after, limit + 1)?;
+        let more = listed.len() > limit;
+        listed.truncate(limit);
+        let next = listed.last().filter(|_| more).map(|entry| entry.name.clone());
+        let entries = listed.into_iter().map(|entry| Ok((entry.name, self.node_with_xattrs(entry.node.id)?)));
+        Ok(FolderPage { entries: entries.collect::<Result<_>>()?, next })
     }
 
     /// Looks up a name on the server.
@@ -226,15 +239,31 @@ impl Origin for Server {
     fn entries(&self, folder: NodeId, after: Option<&Name>, limit: usize) -> Result<FolderPage> {
         self.check_reachable()?;
         self.check(Request::Names)?;
-        let mut listed = self.catalog.list(folder, after, limit + 1)?;
-        let more = listed.len() > limit;
-        listed.truncate(limit);
-        let next = listed.last().filter(|_| more).map(|entry| entry.name.clone());
-        let entries = listed.into_iter().map(|entry| Ok((entry.name, self.node_with_xattrs(entry.node.id)?)));
-        let page = FolderPage { entries: entries.collect::<Result<_>>()?, next };
+        let page = self.page(folder, after, limit)?;
         let hook = self.after_listing.lock().take();
         hook.into_iter().for_each(|change| change(self));
         Ok(page)
+    }
+
+    fn tree(&self, folders: &[NodeId]) -> Result<TreePage> {
+        self.check_reachable()?;
+        self.check(Request::Names)?;
+        let mut tree = TreePage::default();
+        let mut queue = VecDeque::from(folders.to_vec());
+        let mut limit = self.tree_page_entries.load(Ordering::Relaxed);
+        while limit > 0
+            && let Some(folder) = queue.pop_front()
+        {
+            tree.done = folders.len().min(tree.done + 1);
+            let Ok(page) = self.page(folder, None, limit) else { continue };
+            limit -= page.entries.len();
+            let nodes = page.entries.iter().map(|(_, entry)| &entry.node);
+            queue.extend(nodes.filter(|node| node.is_folder()).map(|node| node.id));
+            tree.folders.push((folder, page));
+        }
+        let hook = self.after_listing.lock().take();
+        hook.into_iter().for_each(|change| change(self));
+        Ok(tree)
     }
 
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {

@@ -82,6 +82,7 @@ fn mutated_requests_never_cause_an_internal_error() {
         ["GET /api/v1/projects/home/nodes/1/lookup?path=docs/other/x", "", ""],
         ["GET /api/v1/projects/home/changes?after=0011223344556677&limit=10", "", ""],
         ["POST /api/v1/projects/home/commits", JSON, ENTRIES],
+        ["POST /api/v1/projects/home/tree?limit=10", JSON, r#"{"folders":["1","2"]}"#],
         ["POST /api/v1/projects/home/chunks", BYTES, "\u{6}\0\0\0fresh\n"],
         ["PUT /api/v1/projects/home/devices/current/rules", JSON, RULES],
     ];

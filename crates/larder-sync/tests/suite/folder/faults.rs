@@ -6,6 +6,7 @@ use larder_store::Op;
 use larder_store::catalog::CatalogHistory;
 use larder_testkit::{Random, Request, Server};
 use std::os::unix::fs::MetadataExt;
+use std::sync::atomic::Ordering;
 
 #[test]
 fn interrupted_listing_deletes_nothing() {
@@ -13,6 +14,7 @@ fn interrupted_listing_deletes_nothing() {
     let before = one.snapshot();
     // When the exclude patterns change, the next run lists every folder.
     one.settings.excluded = "*.log".to_owned();
+    server.tree_page_entries.store(2, Ordering::Relaxed);
     // A user who was removed from the project gets `NotFound`.
     for kind in [ErrorKind::Denied, ErrorKind::Internal, ErrorKind::Unavailable, ErrorKind::NotFound] {
         *server.after_listing.lock() = Some(Box::new(move |server: &Server| {

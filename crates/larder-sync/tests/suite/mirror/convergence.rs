@@ -159,6 +159,8 @@ proptest! {
         devices.iter().for_each(Device::settle);
         (devices[0].policy, devices[1].policy) = policies;
         for (content, (device_index, step)) in steps.iter().enumerate() {
+            // One device learns about new folders as the crawler does, and the other one by listing them.
+            devices[0].mirror.load_subtrees(&[ROOT]).expect("the tree is listed");
             // Impossible actions fail and change nothing.
             let _ = apply_step(&devices[*device_index], step, content as u8);
         }

@@ -78,3 +78,43 @@ fn stale_listing_does_not_restore_old_content() {
         Some(&manifest_root(1))
     );
 }
+
+#[test]
+fn changes_during_a_request_for_subtrees_arrive_through_the_feed() {
+    let server = Server::new();
+    let folder = server.create(ROOT, "folder", NodeKind::Folder);
+    let [file, _] = ["file", "removed"].map(|text| server.create(folder, text, NodeKind::File));
+    let mirror = Arc::new(new_mirror(&server));
+    let follower = mirror.clone();
+    let (sender, thread) = std::sync::mpsc::channel();
+    *server.after_listing.lock() = Some(Box::new(move |server: &Server| {
+        write(server, file, 1);
+        server.remove(folder, "removed");
+        server.create(folder, "new", NodeKind::File);
+        sender.send(std::thread::spawn(move || follow(&follower))).expect("the test is waiting");
+    }));
+    mirror.load_subtrees(&[ROOT]).expect("the tree is listed");
+    thread.try_recv().expect("the hook has run").join().expect("the feed is followed");
+    assert_eq!(tree(mirror.local()), tree(&server.catalog));
+}
+
+#[test]
+fn stale_subtrees_do_not_undo_newer_lookups_and_listings() {
+    for is_lookup in [true, false] {
+        let server = Server::new();
+        server.create(ROOT, "file", NodeKind::File);
+        let mirror = Arc::new(new_mirror(&server));
+        let reader = mirror.clone();
+        *server.after_listing.lock() = Some(Box::new(move |server: &Server| {
+            server.remove(ROOT, "file");
+            if is_lookup {
+                server.create(ROOT, "file", NodeKind::File);
+                reader.lookup(ROOT, &name("file")).expect("the file exists");
+            } else {
+                reader.list(ROOT, None, 9).expect("the folder is listed");
+            }
+        }));
+        mirror.load_subtrees(&[ROOT]).expect("the tree is listed");
+        assert_eq!(tree(&*mirror), tree(&server.catalog));
+    }
+}

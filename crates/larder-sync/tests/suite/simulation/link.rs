@@ -5,7 +5,7 @@ use bytes::Bytes;
 use larder_core::{ChunkId, Error, ErrorKind, ManifestRoot, Name, NodeId, NodeWithXattrs, Result};
 use larder_device_proto::{
     Cancel, ChunkCallback, FeedPage, FolderPage, Origin, PushOutcome, PushRejection, RemoteProject,
-    RulesRecord, WaitOutcome,
+    RulesRecord, TreePage, WaitOutcome,
 };
 use larder_store::Catalog;
 use larder_store::catalog::{Cursor, OutboxEntry, OutboxStep};
@@ -162,6 +162,10 @@ impl Origin for Link {
 
     fn entries(&self, folder: NodeId, after: Option<&Name>, limit: usize) -> Result<FolderPage> {
         self.call(|| self.server.entries(folder, after, limit))
+    }
+
+    fn tree(&self, folders: &[NodeId]) -> Result<TreePage> {
+        self.call(|| self.server.tree(folders))
     }
 
     fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {

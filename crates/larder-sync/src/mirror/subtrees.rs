@@ -1,0 +1,58 @@
+//! Loads the listings of many folders with one request.
+//!
+//! This only saves requests. Whenever a listing may be older than what the mirror knows, it is dropped, and
+//! the folder is later listed on its own. See `docs/decisions/0661-list-subtrees-in-pages.md`.
+
+use super::catalog::Mirror;
+use super::update::ServerUpdate;
+use crate::outbox::KnownEntries;
+use larder_core::{NodeId, Result, existing};
+use larder_device_proto::{FolderPage, RemoteChange};
+
+impl Mirror {
+    /// Returns true if `id` is a folder in the mirror whose listing has to be fetched from the start.
+    pub(crate) fn is_unlisted(&self, id: NodeId) -> Result<bool> {
+        let node = existing(self.local().node(id))?;
+        Ok(node.is_some_and(|node| node.is_folder() && node.nlink > 0)
+            && matches!(self.store.known_entries(id)?, KnownEntries::Nothing | KnownEntries::Outdated))
+    }
+
+    /// Loads as many of `folders` and their descendants as fit in one response. Returns how many of `folders`
+    /// the server has processed, which is at least one. Some of those may still be unlisted.
+    ///
+    /// # Errors
+    /// Errors from [`Origin::tree`](larder_device_proto::Origin::tree) and from the index.
+    pub fn load_subtrees(&self, folders: &[NodeId]) -> Result<usize> {
+        // The feed has to wait. The mirror ignores changes in folders that it does not know yet, and would
+        // then store their older state from the response.
+        let _request_guard = self.server_request_lock.lock();
+        let tree = self.origin.tree(folders)?;
+        for (folder, page) in tree.folders {
+            self.store_first_page(folder, page)?;
+        }
+        Ok(tree.done)
+    }
+
+    fn store_first_page(&self, folder: NodeId, page: FolderPage) -> Result<()> {
+        // Waiting could deadlock, because the other caller may need `server_request_lock`.
+        let Some(flight) = self.single_flight.try_acquire(folder) else { return Ok(()) };
+        let _store_guard = self.store_lock.lock();
+        if !self.is_unlisted(folder)? {
+            return Ok(());
+        }
+        let FolderPage { entries, next } = page;
+        let coverage = next.map_or(KnownEntries::All, KnownEntries::UpTo);
+        // If the mirror disagrees about a name, a lookup may have fetched newer state during the request.
+        for known in self.local().list(folder, None, entries.len() + 1)? {
+            let index = entries.binary_search_by(|(name, _)| name.cmp(&known.name));
+            let is_same = index.is_ok_and(|index| entries[index].1.node.id == known.node.id);
+            if !is_same && coverage.covers(&known.name) {
+                return Ok(());
+            }
+        }
+        let change = |(name, node)| RemoteChange::Name { parent: folder, name, node: Some(Box::new(node)) };
+        let changes = entries.into_iter().map(change).collect();
+        let update = ServerUpdate { changes, records: vec![coverage.record(folder)] };
+        self.store_server_state(update, Some(&flight), |_| Ok(())).map(drop)
+    }
+}
