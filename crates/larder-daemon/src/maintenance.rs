@@ -12,14 +12,21 @@ use larder_drive::maintenance::GcReport;
 use larder_server::counters::HttpCounters;
 use larder_services::ServerTask;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, MissedTickBehavior};
 
 /// Delay before the first garbage collection, so that it does not disturb a user who has just started Larder.
 const FIRST_GC_DELAY: Duration = Duration::from_secs(3600);
 /// Interval between garbage collections.
 const GC_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// The daily garbage collection waits until clients upload less than [`QUIET_UPLOAD_BYTES`] in this period.
+const QUIET_PERIOD: Duration = Duration::from_secs(600);
+/// About 0.5 Mbit/s over a [`QUIET_PERIOD`].
+const QUIET_UPLOAD_BYTES: u64 = 32 << 20;
+/// Maximum number of periods by which uploads delay the daily garbage collection, which is six days.
+const MAX_BUSY_PERIODS: u64 = 6 * 24 * 6;
 /// Minimum pause between garbage collections that are triggered by a full disk.
 const MIN_GC_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after such a collection is also at least this many times as long as the collection took.
@@ -53,7 +60,7 @@ pub fn start(handler: &Arc<RequestHandler>, counters: Option<&Arc<HttpCounters>>
     if handler.opened().is_point_in_time_view() {
         return tasks;
     }
-    tasks.push(tokio::spawn(collect_daily(handler.clone(), counters.is_some())));
+    tasks.push(tokio::spawn(collect_daily(handler.clone(), counters.cloned())));
     tasks.push(tokio::spawn(collect_when_disk_full(handler.clone())));
     tasks.push(tokio::spawn(retry_unsaved(handler.clone())));
     tasks.push(tokio::spawn(reports::run(handler.clone())));
@@ -67,13 +74,32 @@ pub fn start(handler: &Arc<RequestHandler>, counters: Option<&Arc<HttpCounters>>
 }
 
 /// Purges old history and collects garbage once a day, unless an admin has set up a schedule for that.
-async fn collect_daily(handler: Arc<RequestHandler>, is_server: bool) {
+async fn collect_daily(handler: Arc<RequestHandler>, counters: Option<Arc<HttpCounters>>) {
     let mut ticks = tokio::time::interval_at(Instant::now() + FIRST_GC_DELAY, GC_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
         ticks.tick().await;
-        if !is_server || !scheduler::is_scheduled(&handler, ServerTask::GarbageCollection).await {
-            collect_garbage(handler.clone()).await;
+        if let Some(counters) = &counters {
+            wait_for_uploads(QUIET_PERIOD, || counters.received_bytes.load(Ordering::Relaxed)).await;
+            if scheduler::is_scheduled(&handler, ServerTask::GarbageCollection).await {
+                continue;
+            }
         }
+        collect_garbage(handler.clone()).await;
+    }
+}
+
+/// Waits for a `period` without large uploads. A device commits a file only after its last chunk, so a
+/// garbage collection during the upload would delete the earlier chunks.
+async fn wait_for_uploads(period: Duration, mut received_bytes: impl FnMut() -> u64) {
+    let mut before = received_bytes();
+    for _ in 0..MAX_BUSY_PERIODS {
+        tokio::time::sleep(period).await;
+        let after = received_bytes();
+        if after - before < QUIET_UPLOAD_BYTES {
+            return;
+        }
+        before = after;
     }
 }
 
@@ -228,7 +254,6 @@ async fn checkpoint_periodically(handler: Arc<RequestHandler>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::atomic::Ordering;
 
     #[test]
     fn traffic_is_heavy_only_during_transfers() {
@@ -241,5 +266,18 @@ mod tests {
             assert!(traffic.is_heavy());
         }
         assert!(!traffic.is_heavy());
+    }
+
+    #[tokio::test]
+    async fn garbage_collection_waits_for_uploads_but_not_forever() {
+        for (busy_periods, expected_periods) in [(0, 1), (5, 6), (u64::MAX, MAX_BUSY_PERIODS)] {
+            let mut samples = 0;
+            let received_bytes = || {
+                samples += 1;
+                busy_periods.min(samples - 1) * QUIET_UPLOAD_BYTES
+            };
+            wait_for_uploads(Duration::ZERO, received_bytes).await;
+            assert_eq!(samples - 1, expected_periods);
+        }
     }
 }
