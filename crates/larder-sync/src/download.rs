@@ -143,8 +143,8 @@ impl<'a> Download<'a> {
         }
     }
 
-    /// Writes the missing chunks that are among `bodies`.
-    pub(crate) fn write_chunks(&self, bodies: &HashMap<ChunkId, Bytes>, file: &File) -> Result<()> {
+    /// Writes the missing chunks that are among `bodies`, which the caller has verified.
+    pub fn write_chunks(&self, bodies: &HashMap<ChunkId, Bytes>, file: &File) -> Result<()> {
         let mut outcome = Ok(());
         self.missing.lock().retain(|wanted| match bodies.get(&wanted.id) {
             Some(body) if outcome.is_ok() => {

@@ -57,6 +57,7 @@ mod push;
 mod residency;
 mod served_chunks;
 mod shared_ids;
+mod small_files;
 mod sync_deps;
 mod watcher;
 
@@ -65,7 +66,7 @@ pub use download::Download;
 pub use evictor::Evictor;
 pub use follower::{FeedFollower, catch_up};
 pub use mirror::{Mirror, MirrorPush};
-pub use parallel::parallel_for_each;
+pub use parallel::{group_by_size, parallel_for_each};
 pub use part_file::{PartFile, supports_syncfs};
 pub use pinner::Pinner;
 pub use publish::{Publication, PublishSettings, PublishStatus};
@@ -73,5 +74,6 @@ pub use push::{ConflictSettings, LabelFn, PushStatus, Pusher, StepOutcome, Unsen
 pub use residency::PathResidency;
 pub use served_chunks::ServedChunks;
 pub use shared_ids::SharedIds;
+pub use small_files::fetch_small_files;
 pub use sync_deps::SyncDeps;
 pub use watcher::{ChangedFolders, FolderChanges, FolderWatcher};

@@ -62,9 +62,8 @@ pub fn parallel_for_each<I>(
 }
 
 /// Splits items into groups that are each worth one request: at most `max_count` items, and at most
-/// [`GROUP_BYTES`] unless a single item is larger. The largest groups come first, to avoid a straggler at the
-/// end.
-pub(crate) fn group_by_size<T>(items: Vec<T>, size: impl Fn(&T) -> u64, max_count: usize) -> Vec<Vec<T>> {
+/// 8 MiB unless a single item is larger. The largest groups come first, to avoid a straggler at the end.
+pub fn group_by_size<T>(items: Vec<T>, size: impl Fn(&T) -> u64, max_count: usize) -> Vec<Vec<T>> {
     let mut groups: Vec<(u64, Vec<T>)> = Vec::new();
     for item in items {
         let bytes = size(&item);

@@ -143,6 +143,15 @@ impl PartFile {
         self.sync_parent()
     }
 
+    /// Renames the completed file without flushing anything, for a caller that flushes the file system before
+    /// and afterward. Fails with `AlreadyExists` if `name` is taken, unless `replace` is set.
+    pub fn publish_unflushed(&self, name: &OsStr, replace: bool) -> io::Result<()> {
+        if replace {
+            return Ok(fs::renameat(&self.parent, &self.name, &self.parent, name)?);
+        }
+        rename_new(&self.parent, &self.name, &self.parent, name)
+    }
+
     /// Moves `entry` from this partial folder into the parent folder, and renames it to `name`. Fails with
     /// `AlreadyExists` if `name` is taken. The caller must have flushed `entry` and everything in it.
     pub fn publish_entry(&self, entry: &OsStr, name: &OsStr) -> io::Result<()> {
@@ -152,7 +161,7 @@ impl PartFile {
 
     /// Closes a complete file and keeps it even if it is empty, for a caller that flushes and renames many
     /// files together.
-    pub(crate) fn keep(mut self) {
+    pub fn keep(mut self) {
         self.remove_if_empty = false;
     }
 

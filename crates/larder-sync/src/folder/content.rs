@@ -6,13 +6,17 @@ use super::entry::EntryStat;
 use super::root::LocalRoot;
 use super::summary::is_server_failure;
 use crate::chunks::fetch_manifest;
+use crate::parallel::MAX_THREADS;
 use crate::parallel_chunker::KnownChunks;
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ManifestBuilder, ManifestRoot, NodeId, Result};
 use larder_device_proto::{MAX_MISSING_QUERY_IDS, MAX_UPLOAD_BYTES, Origin};
 use larder_policy::folder_sync::{ChangeToken, Item, ItemContent};
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::os::unix::fs::MetadataExt;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread::{Scope, ScopedJoinHandle};
+use tracing::Span;
 
 /// The unit of `st_blocks`. Source: stat(3type).
 const BLOCK_BYTES: u64 = 512;
@@ -73,20 +77,49 @@ pub(super) fn known_chunks(origin: &dyn Origin, remote: Option<&Item>) -> Result
 }
 
 /// A batch of chunks waiting to be uploaded. Only the chunks that the server reports as missing are sent.
-pub(super) struct ChunkBatch<'a> {
-    origin: &'a dyn Origin,
+///
+/// A full batch is sent by another thread, so that reading a large file overlaps with several requests.
+pub(super) struct ChunkBatch<'scope, 'env> {
+    scope: &'scope Scope<'scope, 'env>,
+    origin: &'env dyn Origin,
     pending: Vec<(ChunkId, Bytes)>,
     pending_bytes: usize,
+    /// The threads that are sending full batches, oldest first. Each returns the number of bytes sent.
+    in_flight: VecDeque<ScopedJoinHandle<'scope, Result<u64>>>,
+    /// The number of instances that share [`MAX_THREADS`] sending threads.
+    active: &'env AtomicUsize,
     /// Bytes that were sent so far.
     pub(super) sent_bytes: u64,
-    /// A progress callback that receives byte counts as files are read.
-    report: &'a dyn Fn(u64),
+    /// A progress callback that receives byte counts once the server has the bytes.
+    report: &'env (dyn Fn(u64) + Sync),
 }
 
-impl<'a> ChunkBatch<'a> {
+impl Drop for ChunkBatch<'_, '_> {
+    fn drop(&mut self) {
+        self.active.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl<'scope, 'env> ChunkBatch<'scope, 'env> {
     /// Returns an empty batch.
-    pub(super) fn new(origin: &'a dyn Origin, report: &'a dyn Fn(u64)) -> Self {
-        Self { origin, pending: Vec::new(), pending_bytes: 0, sent_bytes: 0, report }
+    pub(super) fn new(
+        scope: &'scope Scope<'scope, 'env>,
+        origin: &'env dyn Origin,
+        active: &'env AtomicUsize,
+        report: &'env (dyn Fn(u64) + Sync),
+    ) -> Self {
+        active.fetch_add(1, Ordering::Relaxed);
+        let in_flight = VecDeque::new();
+        Self {
+            scope,
+            origin,
+            pending: Vec::new(),
+            pending_bytes: 0,
+            in_flight,
+            active,
+            sent_bytes: 0,
+            report,
+        }
     }
 
     /// Reads a file, queues the chunks that the server may be missing, and returns the manifest root.
@@ -111,8 +144,8 @@ impl<'a> ChunkBatch<'a> {
         }
         let server_has_known_chunks = is_large && self.server_has_all(known.ids())?;
         file.read(&known, |id, body| {
-            (self.report)(body.len() as u64);
             if server_has_known_chunks && known.contains(&id) {
+                (self.report)(body.len() as u64);
                 Ok(())
             } else {
                 self.add(id, Bytes::copy_from_slice(body))
@@ -126,28 +159,45 @@ impl<'a> ChunkBatch<'a> {
         if growth_bytes > MAX_UPLOAD_BYTES as u64 { self.origin.check_quota(growth_bytes) } else { Ok(()) }
     }
 
-    /// Adds a chunk, flushing the batch first if it is full.
+    /// Adds a chunk, sending the batch first if it is full.
     fn add(&mut self, id: ChunkId, body: Bytes) -> Result<()> {
         if self.pending_bytes + body.len() > MAX_UPLOAD_BYTES || self.pending.len() == MAX_MISSING_QUERY_IDS {
-            self.flush()?;
+            self.send_in_background()?;
         }
         self.pending_bytes += body.len();
         self.pending.push((id, body));
         Ok(())
     }
 
-    /// Sends the chunks that the server lacks.
-    pub(super) fn flush(&mut self) -> Result<()> {
+    fn send_in_background(&mut self) -> Result<()> {
+        let max_threads = (MAX_THREADS / self.active.load(Ordering::Relaxed)).max(1);
+        self.wait_for_all_but(max_threads - 1)?;
         let pending = std::mem::take(&mut self.pending);
         self.pending_bytes = 0;
-        let mut missing = self.missing(pending.iter().map(|(id, _)| *id).collect())?;
-        let bodies = pending.into_iter().filter(|(id, _)| missing.remove(id));
-        let bodies: Vec<Bytes> = bodies.map(|(_, body)| body).collect();
-        if !bodies.is_empty() {
-            self.origin.upload(&bodies)?;
-            self.sent_bytes += bodies.iter().map(|body| body.len() as u64).sum::<u64>();
-        }
+        let Self { origin, report, .. } = *self;
+        let span = Span::current();
+        let thread = std::thread::Builder::new().name("larder-upload".into());
+        let thread = thread.spawn_scoped(self.scope, move || span.in_scope(|| send(origin, pending, report)));
+        self.in_flight.push_back(thread.map_err(|e| Error::io("cannot start a thread", e))?);
         Ok(())
+    }
+
+    /// Waits until at most `count` batches are in flight, and returns the first error.
+    fn wait_for_all_but(&mut self, count: usize) -> Result<()> {
+        let mut outcome = Ok(());
+        for thread in self.in_flight.drain(..self.in_flight.len().saturating_sub(count)) {
+            let sent = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            outcome = outcome.and(sent.map(|bytes| self.sent_bytes += bytes));
+        }
+        outcome
+    }
+
+    /// Sends the remaining chunks, and waits until the server has all chunks.
+    pub(super) fn flush(&mut self) -> Result<()> {
+        self.pending_bytes = 0;
+        let sent = send(self.origin, std::mem::take(&mut self.pending), self.report);
+        let sent = sent.map(|bytes| self.sent_bytes += bytes);
+        self.wait_for_all_but(0).and(sent)
     }
 
     /// Returns true if the server has all these chunks.
@@ -157,20 +207,33 @@ impl<'a> ChunkBatch<'a> {
             if batch.is_empty() {
                 return Ok(true);
             }
-            if !self.missing(batch)?.is_empty() {
+            if !missing(self.origin, batch)?.is_empty() {
                 return Ok(false);
             }
         }
     }
+}
 
-    /// Returns the chunks in `ids` that the server is missing. `ids` may contain at most
-    /// [`MAX_MISSING_QUERY_IDS`] chunks.
-    fn missing(&self, mut ids: Vec<ChunkId>) -> Result<HashSet<ChunkId>> {
-        ids.sort_unstable();
-        ids.dedup();
-        let missing = if ids.is_empty() { Vec::new() } else { self.origin.missing(&ids)? };
-        Ok(missing.into_iter().collect())
+/// Sends the chunks that the server lacks, and returns their total size in bytes.
+fn send(origin: &dyn Origin, chunks: Vec<(ChunkId, Bytes)>, report: &dyn Fn(u64)) -> Result<u64> {
+    let total_bytes = chunks.iter().map(|(_, body)| body.len() as u64).sum();
+    let mut missing = missing(origin, chunks.iter().map(|(id, _)| *id).collect())?;
+    let bodies = chunks.into_iter().filter(|(id, _)| missing.remove(id));
+    let bodies: Vec<Bytes> = bodies.map(|(_, body)| body).collect();
+    if !bodies.is_empty() {
+        origin.upload(&bodies)?;
     }
+    report(total_bytes);
+    Ok(bodies.iter().map(|body| body.len() as u64).sum())
+}
+
+/// Returns the chunks in `ids` that the server is missing. `ids` may contain at most
+/// [`MAX_MISSING_QUERY_IDS`] chunks.
+fn missing(origin: &dyn Origin, mut ids: Vec<ChunkId>) -> Result<HashSet<ChunkId>> {
+    ids.sort_unstable();
+    ids.dedup();
+    let missing = if ids.is_empty() { Vec::new() } else { origin.missing(&ids)? };
+    Ok(missing.into_iter().collect())
 }
 
 /// Returns a lower bound on how much the server's file will grow. `stored_bytes` is the local file's disk

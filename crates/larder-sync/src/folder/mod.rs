@@ -10,7 +10,7 @@
 //!   files. `times` syncs folder mtimes, and `trash` removes old trashed files.
 //! - `journal` stores the last common state, and `conflicts` records files changed on both sides. `names`
 //!   handles name collisions on case-insensitive or normalizing file systems.
-//! - `tree` lists published folders.
+//! - `tree` lists published folders, and `upload` copies files to the server once, for `larder copy`.
 //!
 //! See `docs/design/folder-sync.md` and `docs/decisions/0290-folder-sync-runs-in-rounds.md`.
 
@@ -34,12 +34,15 @@ mod summary;
 mod times;
 mod trash;
 pub(crate) mod tree;
+mod upload;
 mod writer;
 
 pub use conflicts::{FolderConflict, folder_conflicts};
 pub use journal::is_syncing;
 pub use pair::{FolderDeps, FolderSettings};
+pub use remote::list_tree;
 pub use root::TRASH;
 pub use run::FolderSync;
 pub use summary::SyncSummary;
 pub use times::TIMES_DELAY;
+pub use upload::{Upload, UploadDeps, UploadEvent};

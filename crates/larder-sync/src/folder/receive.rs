@@ -7,13 +7,13 @@ use super::journal::{JournalRecord, PendingStep, StepKind};
 use super::root::{INCOMING_DIR, LocalRoot};
 use super::round::Round;
 use super::summary::is_server_failure;
-use crate::chunks::hash_mismatch_error;
 use crate::download::Download;
 use crate::parallel::{MAX_THREADS, group_by_size, parallel_map};
 use crate::part_file::PartFile;
+use crate::small_files::fetch_small_files;
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result};
-use larder_device_proto::{Cancel, FileChunk, MAX_FETCH_CHUNKS};
+use larder_device_proto::Cancel;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::join;
 use larder_policy::folder_sync::{Attributes, ChangeToken, CommonState, Item, ItemContent, TreePath};
@@ -353,39 +353,18 @@ impl Round<'_> {
     /// Prefetches the chunks of the small files among `paths` in batched requests. Any chunks still missing
     /// are later requested per file, so that an error affects only that file.
     fn prefetch_small_files(&self, paths: &[TreePath]) -> HashMap<ChunkId, Bytes> {
-        let mut lengths = HashMap::new();
-        let mut wanted = Vec::new();
+        let mut files = Vec::new();
         for path in paths.iter().filter(|path| !self.has_content(path)) {
-            let Some(Item { id, content: ItemContent::File(manifest_root), has_hard_links: false, .. }) =
+            if let Some(Item { id, content: ItemContent::File(manifest_root), has_hard_links: false, .. }) =
                 self.rows[path].remote_item()
-            else {
-                continue;
-            };
-            if manifest_root.depth == 0 && manifest_root.size_bytes < SMALL_FILE_BYTES {
-                let chunks = manifest_root.extents.iter().filter(|extent| !extent.id.is_hole());
-                let new_chunks = chunks.filter(|chunk| lengths.insert(chunk.id, chunk.len_bytes).is_none());
-                wanted.extend(new_chunks.map(|chunk| FileChunk { node: NodeId(id.number), id: chunk.id }));
+                && manifest_root.size_bytes < SMALL_FILE_BYTES
+            {
+                files.push((NodeId(id.number), manifest_root));
             }
         }
         let mut chunks = HashMap::new();
-        for wanted in wanted.chunks(MAX_FETCH_CHUNKS) {
-            let fetched = self.origin.file_chunks(wanted, &Cancel::new(), &mut |index, body| {
-                let Some(body) = body else { return Ok(()) };
-                let id = wanted[index].id;
-                // A device that publishes a file could declare short chunks and send long ones to exhaust our
-                // memory.
-                if lengths.get(&id) != Some(&(body.len() as u64)) {
-                    return Err(hash_mismatch_error());
-                }
-                if ChunkId::from_body(&body) == id {
-                    chunks.insert(id, body);
-                }
-                Ok(())
-            });
-            if let Err(error) = fetched {
-                tracing::debug!(%error, "batched fetch failed; requesting small files individually");
-                break;
-            }
+        if let Err(error) = fetch_small_files(self.origin, files.into_iter(), &mut chunks) {
+            tracing::debug!(%error, "batched fetch failed; requesting small files individually");
         }
         let received_bytes: usize = chunks.values().map(Bytes::len).sum();
         self.tracker.update(|summary| summary.received_bytes += received_bytes as u64);

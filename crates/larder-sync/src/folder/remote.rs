@@ -307,7 +307,7 @@ impl RemoteTree<'_> {
 ///
 /// # Errors
 /// `NotFound` if `root` has been deleted, or any error from the server.
-fn list_tree(
+pub fn list_tree(
     origin: &dyn Origin,
     root: NodeId,
     folders: Vec<Subfolder>,

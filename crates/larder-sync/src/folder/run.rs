@@ -25,7 +25,7 @@ use larder_policy::folder_sync::{
 };
 use parking_lot::Mutex;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// Maximum number of rounds. Later changes are left to the next run.
@@ -386,20 +386,9 @@ impl FolderSync {
     }
 
     fn writer<'a>(&'a self, folder: &'a Node) -> ServerWriter<'a> {
-        let mut run_id_bytes = [0; 8];
-        (self.deps.random)(&mut run_id_bytes);
-        ServerWriter {
-            origin: &*self.deps.origin,
-            journal: &self.journal,
-            folder,
-            now: self.now(),
-            run_id: u64::from_be_bytes(run_id_bytes),
-            entry_counter: AtomicU64::new(0),
-            has_sent: AtomicBool::new(false),
-            shared_ids: &self.deps.ids,
-            ids: &self.ids,
-            id_denial: OnceLock::new(),
-        }
+        let FolderDeps { origin, random, ids, .. } = &self.deps;
+        let writer = ServerWriter::new(&**origin, folder, self.now(), *random, ids, &self.ids);
+        ServerWriter { journal: Some(&self.journal), ..writer }
     }
 
     /// Opens the local folder. `trash_name` is the name of the trash subfolder for this run.

@@ -7,12 +7,13 @@ use super::round::Round;
 use super::steps::ServerChange;
 use super::writer::node_name;
 use crate::parallel::{group_by_size, parallel_map};
-use larder_core::{Attrs, Error, Location, NodeId, OutboxStep, Removal, Result};
+use larder_core::{Error, NodeId, OutboxStep, Removal, Result};
 use larder_device_proto::MAX_PUSH_ENTRIES;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::parent;
 use larder_policy::folder_sync::{CommonState, Item, ItemContent, ItemId, Row, SideState, TreePath};
 use std::collections::{HashMap, HashSet};
+use std::sync::atomic::AtomicUsize;
 
 impl Round<'_> {
     /// Copies the items at `paths` from this device to the server: files, symlinks, and the attributes of
@@ -35,15 +36,19 @@ impl Round<'_> {
         // file.
         let (replaced, others): (Vec<_>, Vec<_>) =
             paths.into_iter().partition(|path| Self::would_affect_other_links(&self.rows[path]));
+        let advance = |bytes| self.tracker.advance(bytes);
+        let active = AtomicUsize::new(0);
         for paths in [replaced, others] {
-            parallel_map(group_by_size(paths, size, MAX_PUSH_ENTRIES), |group| self.send_group(group))?;
+            parallel_map(group_by_size(paths, size, MAX_PUSH_ENTRIES), |group| {
+                std::thread::scope(|scope| {
+                    self.send_group(group, ChunkBatch::new(scope, self.origin, &active, &advance))
+                })
+            })?;
         }
         Ok(())
     }
 
-    fn send_group(&self, paths: Vec<TreePath>) -> Result<()> {
-        let advance = |bytes| self.tracker.advance(bytes);
-        let mut chunks = ChunkBatch::new(self.origin, &advance);
+    fn send_group(&self, paths: Vec<TreePath>, mut chunks: ChunkBatch<'_, '_>) -> Result<()> {
         let mut changes = Vec::new();
         let mut already_synced = Vec::new();
         for path in paths {
@@ -101,7 +106,7 @@ impl Round<'_> {
     fn prepare(
         &self,
         path: &TreePath,
-        chunks: &mut ChunkBatch<'_>,
+        chunks: &mut ChunkBatch<'_, '_>,
     ) -> Result<Option<(Vec<OutboxStep>, CommonState)>> {
         let row = &self.rows[path];
         let SideState::Present(local) = &row.local else { return Ok(None) };
@@ -144,7 +149,7 @@ impl Round<'_> {
                 }
             }
         }
-        let (node, steps) = self.steps(at, remote, &local, Self::would_affect_other_links(row))?;
+        let (node, steps) = self.writer.replace(at, remote, &local, Self::would_affect_other_links(row))?;
         let new_id = ItemId { number: node.0, ..ItemId::default() };
         let (id, has_hard_links) = match remote {
             Some(remote) if remote.id.number == node.0 => (remote.id, remote.has_hard_links),
@@ -161,56 +166,6 @@ impl Round<'_> {
             item.has_hard_links && row.base.as_ref().is_some_and(|base| base.local.id == item.id)
         };
         is_linked && !matches!(&row.local, SideState::Present(item) if is_same_linked_file(item))
-    }
-
-    /// Returns the resulting node id and the steps that replace the server's item with the local one. If
-    /// `needs_new_node` is set, a new node is created.
-    fn steps(
-        &self,
-        at: Location,
-        remote: Option<&Item>,
-        local: &Item,
-        needs_new_node: bool,
-    ) -> Result<(NodeId, Vec<OutboxStep>)> {
-        let Some(remote) = remote else {
-            return self.writer.create(at, local).map(|(node, step)| (node, vec![step]));
-        };
-        if remote.content == local.content && remote.attributes == local.attributes {
-            return Ok((NodeId(remote.id.number), Vec::new()));
-        }
-        let node = NodeId(remote.id.number);
-        let mut steps = self.writer.attribute_steps(node, &remote.attributes, &local.attributes);
-        let mtime = local.attributes.mtime;
-        match (&remote.content, &local.content) {
-            (ItemContent::File(expected_content), ItemContent::File(manifest_root)) if !needs_new_node => {
-                // Include the content step even if only the attributes differ. Its precondition ensures that
-                // the attributes are applied only to the content that they belong to.
-                let expected_content = Some(expected_content.clone());
-                steps.insert(
-                    0,
-                    OutboxStep::Content { node, was: expected_content, head: manifest_root.clone(), mtime },
-                );
-            }
-            (ItemContent::Folder, ItemContent::Folder) => {}
-            (old_content, new_content) if old_content == new_content && !needs_new_node => {
-                let attrs = Attrs { mtime: Some(mtime), ..Attrs::default() };
-                steps.push(OutboxStep::Attrs { node, attrs });
-            }
-            (old_content, _) => {
-                // Replace the node. A symlink cannot change its type or target, and other hard links must
-                // keep the old file.
-                let expected_content = if let ItemContent::File(manifest_root) = old_content {
-                    Some(manifest_root.clone())
-                } else {
-                    None
-                };
-                let unlink =
-                    OutboxStep::Unlink { at: at.clone(), node, was: expected_content, what: Removal::File };
-                let (node, create) = self.writer.create(at, local)?;
-                return Ok((node, vec![unlink, create]));
-            }
-        }
-        Ok((node, steps))
     }
 
     /// Returns the server's item for another hard link to the same local file, if that link is already in

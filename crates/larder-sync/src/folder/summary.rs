@@ -98,7 +98,7 @@ impl<'a> RunTracker<'a> {
         });
     }
 
-    /// Adds `size_bytes`, which were read for upload or downloaded, to the progress and reports it.
+    /// Adds `size_bytes`, which were uploaded or downloaded, to the progress and reports it.
     pub(super) fn advance(&self, size_bytes: u64) {
         let mut state = self.state.lock();
         state.done_bytes = state.done_bytes.saturating_add(size_bytes);

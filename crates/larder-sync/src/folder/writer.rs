@@ -5,9 +5,9 @@ use super::journal::{FolderTimeRecord, Journal};
 use crate::shared_ids::SharedIds;
 use larder_core::{
     Attrs, Error, ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeKind, NodeTimes, NodeWithXattrs,
-    OpId, OutboxEntry, OutboxStep, Result, Timestamp,
+    OpId, OutboxEntry, OutboxStep, Removal, Result, Timestamp,
 };
-use larder_device_proto::{MAX_PUSH_ENTRIES, Origin, PushOutcome, PushRejection};
+use larder_device_proto::{MAX_PUSH_ENTRIES, Origin, PushOutcome, PushRejection, RemoteChange};
 use larder_policy::folder_sync::{Attributes, Item, ItemContent, ItemId};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -16,12 +16,13 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The permission bits of the server's folder if the first run has to create it.
-const FOLDER_MODE: u16 = 0o755;
+pub(super) const FOLDER_MODE: u16 = 0o755;
 
 /// Commits entries on the server.
 pub(super) struct ServerWriter<'a> {
     pub(super) origin: &'a dyn Origin,
-    pub(super) journal: &'a Mutex<Journal>,
+    /// The source of folder mtimes. Without it, the server sets them.
+    pub(super) journal: Option<&'a Mutex<Journal>>,
     /// The server's folder. New items inherit its owner.
     pub(super) folder: &'a Node,
     /// The timestamp used for new items and for all changes.
@@ -39,7 +40,32 @@ pub(super) struct ServerWriter<'a> {
     pub(super) id_denial: OnceLock<String>,
 }
 
-impl ServerWriter<'_> {
+impl<'a> ServerWriter<'a> {
+    /// Creates a writer without a journal. `random` fills a slice with random bytes.
+    pub(super) fn new(
+        origin: &'a dyn Origin,
+        folder: &'a Node,
+        now: Timestamp,
+        random: fn(&mut [u8]),
+        shared_ids: &'a SharedIds,
+        ids: &'a Mutex<Range<u64>>,
+    ) -> Self {
+        let mut run_id_bytes = [0; 8];
+        random(&mut run_id_bytes);
+        Self {
+            origin,
+            journal: None,
+            folder,
+            now,
+            run_id: u64::from_be_bytes(run_id_bytes),
+            entry_counter: AtomicU64::new(0),
+            has_sent: AtomicBool::new(false),
+            shared_ids,
+            ids,
+            id_denial: OnceLock::new(),
+        }
+    }
+
     /// Makes sure that an id is available for a new node. Call this before reading the node's content.
     ///
     /// # Errors
@@ -91,9 +117,9 @@ impl ServerWriter<'_> {
         let number = self.entry_counter.fetch_add(1, Ordering::Relaxed);
         let op_id = OpId((u128::from(self.run_id) << 64) | u128::from(number));
         let nodes: BTreeSet<NodeId> = steps.iter().flat_map(changed_nodes).collect();
-        let journal = self.journal.lock();
+        let journal = self.journal.map(Mutex::lock);
         let times = |node: NodeId| {
-            let FolderTimeRecord { times, ctime } = journal.times(node)?;
+            let FolderTimeRecord { times, ctime } = journal.as_ref()?.times(node)?;
             Some(NodeTimes { node, base_ctime: Some(ctime), mtime: Some(times.wanted()), ctime: self.now })
         };
         OutboxEntry { op_id, steps, times: nodes.into_iter().filter_map(times).collect() }
@@ -130,6 +156,56 @@ impl ServerWriter<'_> {
             content,
         };
         Ok((id, OutboxStep::Create { at, node: Box::new(NodeWithXattrs::new(node, xattrs)) }))
+    }
+
+    /// Returns the resulting node id and the steps that replace the server's item with the local one. If
+    /// `needs_new_node` is set, a new node is created.
+    pub(super) fn replace(
+        &self,
+        at: Location,
+        remote: Option<&Item>,
+        local: &Item,
+        needs_new_node: bool,
+    ) -> Result<(NodeId, Vec<OutboxStep>)> {
+        let Some(remote) = remote else {
+            return self.create(at, local).map(|(node, step)| (node, vec![step]));
+        };
+        if remote.content == local.content && remote.attributes == local.attributes {
+            return Ok((NodeId(remote.id.number), Vec::new()));
+        }
+        let node = NodeId(remote.id.number);
+        let mut steps = self.attribute_steps(node, &remote.attributes, &local.attributes);
+        let mtime = local.attributes.mtime;
+        match (&remote.content, &local.content) {
+            (ItemContent::File(expected_content), ItemContent::File(manifest_root)) if !needs_new_node => {
+                // Include the content step even if only the attributes differ. Its precondition ensures that
+                // the attributes are applied only to the content that they belong to.
+                let expected_content = Some(expected_content.clone());
+                steps.insert(
+                    0,
+                    OutboxStep::Content { node, was: expected_content, head: manifest_root.clone(), mtime },
+                );
+            }
+            (ItemContent::Folder, ItemContent::Folder) => {}
+            (old_content, new_content) if old_content == new_content && !needs_new_node => {
+                let attrs = Attrs { mtime: Some(mtime), ..Attrs::default() };
+                steps.push(OutboxStep::Attrs { node, attrs });
+            }
+            (old_content, _) => {
+                // Replace the node. A symlink cannot change its type or target, and other hard links must
+                // keep the old file.
+                let expected_content = if let ItemContent::File(manifest_root) = old_content {
+                    Some(manifest_root.clone())
+                } else {
+                    None
+                };
+                let unlink =
+                    OutboxStep::Unlink { at: at.clone(), node, was: expected_content, what: Removal::File };
+                let (node, create) = self.create(at, local)?;
+                return Ok((node, vec![unlink, create]));
+            }
+        }
+        Ok((node, steps))
     }
 
     /// Creates a subfolder of this writer's folder, during a first run.
@@ -177,11 +253,21 @@ impl ServerWriter<'_> {
     /// # Errors
     /// Any error from the server, after which it is unknown which entries took effect.
     pub(super) fn commit(&self, entries: &[OutboxEntry]) -> Result<Vec<Result<()>>> {
+        self.commit_and_observe(entries, drop)
+    }
+
+    /// Like [`ServerWriter::commit`], and passes the resulting state of each name and node to `observe`.
+    pub(super) fn commit_and_observe(
+        &self,
+        entries: &[OutboxEntry],
+        mut observe: impl FnMut(RemoteChange),
+    ) -> Result<Vec<Result<()>>> {
         let mut outcomes = Vec::new();
         while outcomes.len() < entries.len() {
             let rest = &entries[outcomes.len()..];
-            let PushOutcome { applied, rejected, .. } =
+            let PushOutcome { applied, rejected, changes, .. } =
                 self.origin.push(&rest[..rest.len().min(MAX_PUSH_ENTRIES)])?;
+            changes.into_iter().for_each(&mut observe);
             self.has_sent.fetch_or(applied > 0, Ordering::Relaxed);
             outcomes.extend((0..applied).map(|_| Ok(())));
             outcomes.extend(match rejected {

@@ -12,6 +12,7 @@ mod patterns;
 mod safety;
 mod times;
 mod trash;
+mod upload;
 mod watched;
 
 use larder_core::{DrivePath, Name, Node, NodeId, Result};
