@@ -14,9 +14,9 @@ use larder_daemon::control::publication;
 use larder_daemon::drive::mount_table::MountEntry;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::OnceLock;
 
 /// Settings that every command needs.
 #[derive(Default)]
@@ -26,7 +26,7 @@ pub struct CliContext {
     /// The contents of the configuration file.
     pub config: Config,
     /// A PATH argument that is not in any mount, and was therefore treated as a path in the drive.
-    unmounted_path: OnceCell<PathBuf>,
+    unmounted_path: OnceLock<PathBuf>,
 }
 
 impl CliContext {
@@ -42,7 +42,7 @@ impl CliContext {
     pub fn load(options: GlobalOptions) -> Result<Self> {
         let config = Config::load(&options)?;
         logging::start(config.log_filter(&options).as_deref())?;
-        Ok(Self { options, config, unmounted_path: OnceCell::new() })
+        Ok(Self { options, config, unmounted_path: OnceLock::new() })
     }
 
     /// Returns the store settings of each project mounted in `folder`. The list is empty for any other

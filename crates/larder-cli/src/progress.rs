@@ -55,6 +55,14 @@ impl Bar {
         bar.set_position(progress.done);
     }
 
+    /// Hides the bar while `print` runs.
+    pub fn suspend(&self, print: impl FnOnce()) {
+        match &*self.0.lock() {
+            Some(bar) => bar.suspend(print),
+            None => print(),
+        }
+    }
+
     /// Hides the bar until the next update.
     pub fn clear(&self) {
         if let Some(bar) = self.0.lock().take() {

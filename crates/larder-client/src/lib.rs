@@ -8,7 +8,7 @@
 //!
 //! - [`HttpOrigin`] implements [`larder_device_proto::Origin`] for one project. It does not decide what to
 //!   fetch or when to retry. [`CountedOrigin`] adds metrics, and [`Peers`] fetches chunks from other devices.
-//! - [`transfer`] uploads and downloads files through the REST API.
+//! - [`transfer`] uploads and downloads files and folders without a mirror.
 //! - [`scheduled`] runs this device's schedules, and [`ProjectFollower`] tracks its user's projects.
 //! - [`room`] sends files from one person to another.
 //!

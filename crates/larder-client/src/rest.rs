@@ -7,12 +7,11 @@ use http::{HeaderName, Method, header};
 use larder_core::Result;
 use larder_core::percent::encoded;
 use larder_rest_proto::{
-    ListPage, NewDownload, NewRunReport, NewUpload, NextRun, Project, RequestedDownload, ResumedUpload,
-    StartedUpload, TransferChange, TransferEntry,
+    ListPage, NewDownload, NewRunReport, NextRun, Project, RequestedDownload, TransferChange, TransferEntry,
 };
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 /// The page size for listing projects.
 const PAGE_SIZE: usize = 1000;
@@ -35,18 +34,6 @@ impl ApiClient {
     pub fn projects(&self, cursor: Option<&str>) -> Result<ListPage<Project>> {
         let cursor = cursor.map(|cursor| format!("&cursor={cursor}")).unwrap_or_default();
         self.json(Method::GET, &format!("/api/projects?limit={PAGE_SIZE}{cursor}"), Vec::new())
-    }
-
-    pub(crate) fn start_upload(&self, request: &NewUpload) -> Result<StartedUpload> {
-        self.call(Method::POST, "/api/sync/upload/start", request)
-    }
-
-    pub(crate) fn resume_upload(&self, id: &str) -> Result<ResumedUpload> {
-        self.call(Method::POST, &format!("/api/sync/upload/{id}/resume"), &json!({}))
-    }
-
-    pub(crate) fn cancel_upload(&self, id: &str) -> Result<IgnoredAny> {
-        self.json(Method::DELETE, &format!("/api/sync/upload/{id}"), Vec::new())
     }
 
     /// Requests a file download. If an earlier command on this device was interrupted, the server returns

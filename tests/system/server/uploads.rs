@@ -1,6 +1,7 @@
 //! Tests uploads that are interrupted by killing the server or the client, or by dropping the connection.
 
 mod clients;
+mod folders;
 
 use crate::support::http::JSON;
 use crate::support::process::{self, RunningProcess};

@@ -3,14 +3,10 @@
 
 use super::api_server::{ApiServer, RunningServer};
 use super::parse_expiry;
-use crate::progress;
-use larder_client::transfer::TransferDeps;
 use larder_client::{ApiClient, Credentials};
 use larder_core::percent::encoded;
 use larder_core::{Error, Result};
-use larder_daemon::clock::tick;
 use larder_daemon::control::client::decode;
-use larder_daemon::random::jitter;
 use larder_daemon::remote::certificates::parse_trust_anchors;
 use larder_daemon::remote::credentials::RegisteredServer;
 use larder_rest_proto::{CreatedAppPassword, NewAppPassword};
@@ -42,6 +38,14 @@ impl<'a> ProjectAccess<'a> {
         }
     }
 
+    /// Returns the server's URL.
+    pub(super) fn url(&self) -> &str {
+        match self {
+            Self::Device(login) => &login.url,
+            Self::Password(password) => &password.running.url,
+        }
+    }
+
     /// Opens a connection, which must not outlive `self`.
     ///
     /// # Errors
@@ -63,11 +67,6 @@ pub(super) fn running(server: &ApiServer) -> Result<RunningServer> {
         Error::unavailable("no server is running for the drive on this machine")
             .with_hint("start one with `larder up --no-mount`, or choose another with --server")
     })
-}
-
-/// Runs a transfer, and shows its progress.
-pub(super) fn with_progress<T>(transfer: impl FnOnce(TransferDeps<'_>) -> T) -> T {
-    progress::show_during(|report| transfer(TransferDeps { report, tick, jitter }))
 }
 
 /// A temporary app password for the local server, revoked on drop.

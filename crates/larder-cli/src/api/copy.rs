@@ -1,23 +1,26 @@
 //! `larder copy`: copies files and folders between this machine and a project, without a mount.
-//!
-//! The `upload` and `download` modules transfer individual files and resume interrupted transfers.
 
 use super::access::ProjectAccess;
-use super::api_server::{ApiObject, ApiServer, ServerOption};
-use super::download::{connection_count, download_file};
-use super::upload::{UnfinishedUploads, upload_file};
+use super::api_server::ServerOption;
+use super::upload::UnfinishedUploads;
+use crate::commands::sync::pairs::shared_ids;
 use crate::context::CliContext;
 use crate::escape;
+use crate::progress::Bar;
 use crate::project_path::{ProjectPath, is_local_path};
 use clap::Args;
-use larder_client::ApiClient;
-use larder_client::transfer::{DownloadOptions, RemoteFile, RemoteFolder};
-use larder_core::percent::encoded;
-use larder_core::{Error, ErrorKind, Name, Result};
-use larder_rest_proto::{FileEntry, FileType};
-use larder_services::Scopes;
-use std::path::Path;
+use larder_client::HttpOrigin;
+use larder_client::transfer::{DownloadOptions, DownloadedFile, RemoteFile, TransferDeps, download, upload};
+use larder_core::{DrivePath, Error, ErrorKind, Result};
+use larder_daemon::clock::tick;
+use larder_daemon::random::{self, jitter};
+use larder_drive::Clock;
+use larder_services::{HOME, Scopes};
+use larder_sync::folder::{Upload, UploadDeps, UploadEvent};
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Copy files to or from a project without mounting it
 ///
@@ -48,8 +51,8 @@ enum Direction {
 }
 
 impl CopyArgs {
-    /// Copies the files and prints each destination. Entries that are neither files nor folders are reported
-    /// and skipped, and make the command exit with status 1.
+    /// Copies the files and prints each destination. Items that cannot be copied are reported and skipped,
+    /// and make the command exit with status 1.
     ///
     /// # Errors
     /// `Invalid` for a path that is neither local nor in a project; errors from the uploads and downloads.
@@ -62,35 +65,73 @@ impl CopyArgs {
             [only] => (&current_dir, std::slice::from_ref(only)),
             paths => paths.split_last().expect("clap requires a path"),
         };
-        let mut skipped = 0;
-        match direction(from, to, &|path| path.symlink_metadata().is_ok()) {
-            Direction::Upload => {
-                let to = ProjectPath::parse(to)?;
-                let server = self.server.find_for(context, &to)?;
-                let access = ProjectAccess::acquire(&server, &to.project, Scopes::Write)?;
-                let upload = Upload { context, connection: access.connection()?, project: &to.project };
-                for file in from {
-                    skipped += upload.upload(Path::new(file), &to.path)?;
-                }
+        let output = Output { context, bar: Bar::default(), has_skipped: AtomicBool::new(false) };
+        let deps = TransferDeps { report: &|progress| output.bar.show(progress), tick, jitter };
+        let outcome = match direction(from, to, &|path| path.symlink_metadata().is_ok()) {
+            Direction::Upload => self.upload(from, to, &output, deps),
+            Direction::Download => from.iter().try_for_each(|from| self.download(from, to, &output, deps)),
+        };
+        output.bar.clear();
+        outcome?;
+        Ok(if output.has_skipped.into_inner() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    }
+
+    /// Uploads files and folders into the folder `to`.
+    fn upload(&self, from: &[String], to: &str, output: &Output<'_>, deps: TransferDeps<'_>) -> Result<()> {
+        let to = ProjectPath::parse(to)?;
+        let project = &to.project;
+        let server = self.server.find_for(output.context, &to)?;
+        let access = ProjectAccess::acquire(&server, project, Scopes::Write)?;
+        let origin = &HttpOrigin::new(access.connection()?, project);
+        let id = if project == HOME { HOME.to_owned() } else { origin.project_id()? };
+        let ids = &shared_ids(output.context, access.url(), &id)?;
+        let on_event = &|event: UploadEvent<'_>| match event {
+            UploadEvent::Uploaded { file, path, version } => {
+                let file = file.display().to_string();
+                let path = path.to_text();
+                let path = path.trim_start_matches('/');
+                let value = json!({ "file": file, "project": project, "path": path, "version": version });
+                output.copied(&format!("Uploaded {file} to {project}/{path}"), &value);
             }
-            Direction::Download => {
-                for file in from {
-                    let from =
-                        ProjectPath::parse(file).map_err(|error| explain_bad_source(error, file, to))?;
-                    let server = self.server.find_for(context, &from)?;
-                    let access = ProjectAccess::acquire(&server, &from.project, Scopes::Read);
-                    let access = access.map_err(|error| match error.kind() {
-                        ErrorKind::NotFound => explain_bad_source(error, file, to),
-                        _ => error,
-                    })?;
-                    let args = &self;
-                    let download =
-                        Download { args, context, server: &server, access, project: &from.project };
-                    skipped += download.download(&from.path, Path::new(to))?;
-                }
+            UploadEvent::Skipped(file, error) => output.skipped(&file.display().to_string(), &error),
+        };
+        let sources: Vec<PathBuf> = from.iter().map(PathBuf::from).collect();
+        let upload_deps = UploadDeps { origin, ids, clock: Clock::system(), random: random::fill, on_event };
+        let folder = DrivePath::from_text(&to.path)?;
+        upload(&Upload::new(upload_deps, &sources, &folder)?, self.wait, deps)
+    }
+
+    /// Downloads a file or folder. `to` is either the destination path or its parent folder.
+    fn download(&self, source: &str, to: &str, output: &Output<'_>, deps: TransferDeps<'_>) -> Result<()> {
+        let from = ProjectPath::parse(source).map_err(|error| explain_bad_source(error, source, to))?;
+        let project = &from.project;
+        let server = self.server.find_for(output.context, &from)?;
+        let access = ProjectAccess::acquire(&server, project, Scopes::Read);
+        let access = access.map_err(|error| match error.kind() {
+            ErrorKind::NotFound => explain_bad_source(error, source, to),
+            _ => error,
+        })?;
+        let options = DownloadOptions {
+            destination: Path::new(to),
+            connections: connection_count(self.priority),
+            wait_forever: self.wait,
+            use_peers: output.context.has_peers(),
+        };
+        let on_done = |path: &str, outcome| match outcome {
+            Ok(DownloadedFile { path: file, size_bytes, received_bytes }) => {
+                let file = file.display().to_string();
+                let value = json!({
+                    "project": project,
+                    "path": path,
+                    "file": file,
+                    "size_bytes": size_bytes,
+                    "received_bytes": received_bytes,
+                });
+                output.copied(&format!("Downloaded {project}/{path} to {file}"), &value);
             }
-        }
-        Ok(if skipped == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+            Err(error) => output.skipped(path, &error),
+        };
+        download(&|| access.connection(), &RemoteFile { project, path: &from.path }, options, deps, &on_done)
     }
 }
 
@@ -118,90 +159,28 @@ fn explain_bad_source(error: Error, file: &str, to: &str) -> Error {
     error
 }
 
-/// Reports a skipped file. Returns 1, for the caller's count of skipped entries.
-fn report_skipped(path: &str) -> u64 {
-    eprintln!("larder: skipped {}: not a regular file or folder", escape::line(path));
-    1
+/// Returns the number of connections for a download with this priority, from one to four.
+fn connection_count(priority: u8) -> usize {
+    (usize::from(priority) * 4).div_ceil(10)
 }
 
-/// Uploads files to a project.
-struct Upload<'a> {
+/// Prints one line for each file, above the progress bar.
+struct Output<'a> {
     context: &'a CliContext,
-    connection: ApiClient,
-    project: &'a str,
+    bar: Bar,
+    has_skipped: AtomicBool,
 }
 
-impl Upload<'_> {
-    /// Uploads a file, or a folder recursively, into `folder`, and returns the number of skipped entries.
-    /// Symlinks inside folders are not followed.
-    fn upload(&self, path: &Path, folder: &str) -> Result<u64> {
-        let io_error = |e| Error::io(path.display().to_string(), e);
-        if !path.metadata().map_err(io_error)?.is_dir() {
-            let to = RemoteFolder { project: self.project, folder };
-            return upload_file(self.context, &self.connection, path, &to).map(|()| 0);
-        }
-        // `.` and `..` have no name of their own.
-        let path = &path.canonicalize().map_err(io_error)?;
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let folder = if folder.is_empty() { name.into_owned() } else { format!("{folder}/{name}") };
-        let entries: std::io::Result<Vec<_>> = std::fs::read_dir(path).map_err(io_error)?.collect();
-        let mut entries = entries.map_err(io_error)?;
-        entries.sort_by_key(std::fs::DirEntry::file_name);
-        let mut skipped = 0;
-        for entry in entries {
-            let kind = entry.file_type().map_err(io_error)?;
-            skipped += if kind.is_dir() || kind.is_file() {
-                self.upload(&entry.path(), &folder)?
-            } else {
-                report_skipped(&entry.path().display().to_string())
-            };
-        }
-        Ok(skipped)
+impl Output<'_> {
+    fn copied(&self, line: &str, value: &Value) {
+        self.bar.suspend(|| self.context.print(line, value));
     }
-}
 
-/// Downloads files from a project.
-struct Download<'a> {
-    args: &'a CopyArgs,
-    context: &'a CliContext,
-    server: &'a ApiServer,
-    access: ProjectAccess<'a>,
-    project: &'a str,
-}
-
-impl Download<'_> {
-    /// Downloads a file, or a folder recursively, and returns the number of skipped entries. `destination` is
-    /// either the destination path or its parent folder.
-    fn download(&self, path: &str, destination: &Path) -> Result<u64> {
-        let list_path =
-            format!("{}/files-paginated?path={}", self.server.project_api_path(self.project)?, encoded(path));
-        let entries: Vec<ApiObject<FileEntry>> = match self.server.list(&list_path) {
-            Err(error) if error.kind() == ErrorKind::NotADirectory => {
-                let connections = connection_count(self.args.priority);
-                let options = DownloadOptions {
-                    destination,
-                    connections,
-                    wait_forever: self.args.wait,
-                    use_peers: self.context.has_peers(),
-                };
-                let from = RemoteFile { project: self.project, path };
-                return download_file(self.context, &self.access, &from, options).map(|()| 0);
-            }
-            listed => listed?,
-        };
-        let name = path.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or(self.project);
-        let folder = if destination.is_dir() { destination.join(name) } else { destination.to_owned() };
-        std::fs::create_dir_all(&folder).map_err(|e| Error::io(folder.display().to_string(), e))?;
-        let mut skipped = 0;
-        for ApiObject { entry: FileEntry { path, name, kind, .. }, .. } in entries {
-            // The name comes from the server, so validate it to prevent path traversal.
-            Name::new(name.as_bytes())?;
-            skipped += match kind {
-                FileType::File | FileType::Folder => self.download(&path, &folder)?,
-                FileType::Symlink | FileType::Special => report_skipped(&path),
-            };
-        }
-        Ok(skipped)
+    fn skipped(&self, path: &str, error: &Error) {
+        self.has_skipped.store(true, Ordering::Relaxed);
+        // The message of an I/O error only repeats the path.
+        let reason = std::error::Error::source(error).map_or_else(|| error.to_string(), ToString::to_string);
+        self.bar.suspend(|| eprintln!("larder: skipped {}: {}", escape::line(path), escape::line(&reason)));
     }
 }
 
@@ -235,6 +214,11 @@ mod tests {
         // Tests run in the crate's directory.
         assert_eq!(explain("Cargo.toml"), "both Cargo.toml and /mount are local paths");
         assert!(explain("film.mkv").starts_with("film.mkv is not on this machine"));
+    }
+
+    #[test]
+    fn higher_priority_gets_more_connections() {
+        assert_eq!([1, 2, 3, 5, 7, 8, 10].map(connection_count), [1, 1, 2, 2, 3, 4, 4]);
     }
 
     #[test]

@@ -6,7 +6,6 @@ mod access;
 pub mod api_server;
 pub mod audit;
 pub mod copy;
-mod download;
 pub mod invite;
 mod member;
 pub mod password;

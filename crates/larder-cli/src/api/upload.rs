@@ -1,48 +1,25 @@
-//! Uploads files to a project for `larder copy`, and lists and cancels unfinished uploads.
+//! Lists and cancels the REST API's unfinished uploads, for `larder copy --list` and `--cancel`.
 
-use super::access::with_progress;
 use super::api_server::ApiServer;
 use crate::context::CliContext;
 use crate::output::{Table, size};
 use clap::Args;
-use larder_client::ApiClient;
-use larder_client::transfer::{RemoteFolder, upload};
 use larder_core::Result;
 use larder_core::percent::encoded;
 use larder_daemon::time::to_local;
-use larder_rest_proto::{OpenUpload, PublishedFile};
+use larder_rest_proto::OpenUpload;
 use serde_json::{Value, json};
-use std::path::Path;
 use std::process::ExitCode;
 
 /// Options for managing unfinished uploads, which are used instead of paths.
 #[derive(Args, Debug)]
 pub(super) struct UnfinishedUploads {
-    /// List your unfinished uploads, including those of other clients
+    /// List your unfinished uploads from the web app and other clients
     #[arg(long)]
     list: bool,
     /// Cancel an unfinished upload and discard its data
     #[arg(long, value_name = "ID", conflicts_with = "list")]
     cancel: Option<String>,
-}
-
-/// Uploads a file and prints its destination.
-///
-/// # Errors
-/// Errors from [`upload`].
-pub(super) fn upload_file(
-    context: &CliContext,
-    connection: &ApiClient,
-    file: &Path,
-    to: &RemoteFolder<'_>,
-) -> Result<()> {
-    let uploaded = with_progress(|deps| upload(connection, file, to, deps));
-    let PublishedFile { path, version, .. } = uploaded?;
-    let file = file.display().to_string();
-    let line = format!("Uploaded {file} to {}/{path}", to.project);
-    let response = json!({ "file": file, "project": to.project, "path": path, "version": version });
-    context.print(&line, &response);
-    Ok(())
 }
 
 impl UnfinishedUploads {

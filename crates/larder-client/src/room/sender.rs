@@ -12,11 +12,13 @@ use super::participant::{
     is_room_number_taken, json, run, run_blocking, transfer_path,
 };
 use crate::ApiClient;
-use crate::transfer::{CONTENT_DIGEST, content_digest};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
-use http::{Method, header};
+use http::{HeaderName, Method, header};
 use larder_core::{Error, ErrorCode, ErrorKind, PartCipher, Result, hex};
 use larder_rest_proto::{ROOM_CHUNK_BYTES, RoomOffer, RoomPieces, RoomReport, RoomStatus, RoomTransfer};
+use sha2::{Digest, Sha256};
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -28,6 +30,13 @@ const MAX_PARTS_IN_FLIGHT: usize = 4;
 const MAX_ROOM_NUMBER_RETRIES: u32 = 20;
 /// The number of leading digits in an offer ID that identify its content. The rest are random.
 pub(super) const ID_PREFIX_DIGITS: usize = 16;
+/// The header with the hash of a body.
+const CONTENT_DIGEST: HeaderName = HeaderName::from_static("content-digest");
+
+/// Returns the value of [`CONTENT_DIGEST`] for a body. Source: RFC 9530 § 2.
+fn content_digest(body: &[u8]) -> String {
+    format!("sha-256=:{}:", STANDARD.encode(Sha256::digest(body)))
+}
 
 /// Options for sending.
 pub struct SendOptions {

@@ -7,6 +7,9 @@ use larder_policy::Tick;
 use larder_policy::transfer::RetryDeadline;
 use std::time::Duration;
 
+/// The hint for a transfer that has given up waiting for the server.
+pub(super) const RESUME_HINT: &str = "run the command again later: it resumes where it stopped";
+
 /// The dependencies that the application provides to a transfer.
 #[derive(Clone, Copy)]
 pub struct TransferDeps<'a> {
@@ -28,6 +31,11 @@ pub(crate) fn pause(wait: Duration) {
 }
 
 impl TransferDeps<'_> {
+    /// Shows a step whose length is unknown.
+    pub(super) fn show(&self, step: String) {
+        (self.report)(&TaskProgress { step, done: 0, total: 0, bytes: true });
+    }
+
     /// Backs off after `error` before the transfer's next attempt, and passes the reason to `show`.
     ///
     /// # Errors

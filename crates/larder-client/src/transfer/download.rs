@@ -3,12 +3,11 @@
 //!
 //! The server tracks the transfer, so that the user can monitor, pause and cancel it from elsewhere.
 
-use super::deps::{TransferDeps, pause};
+use super::deps::{RESUME_HINT, TransferDeps, pause};
 use super::target::Target;
-use crate::peer_socket::PeerSocket;
 use crate::{ApiClient, HttpOrigin};
-use larder_core::{DrivePath, Error, ErrorKind, Node, Result};
-use larder_device_proto::{Cancel, Origin};
+use larder_core::{Error, ErrorKind, Node, Result};
+use larder_device_proto::Cancel;
 use larder_drive::maintenance::TaskProgress;
 use larder_policy::retry::MAX_URGENT_DELAY;
 use larder_policy::transfer::RetryDeadline;
@@ -18,7 +17,6 @@ use larder_sync::Download;
 use parking_lot::{Condvar, Mutex};
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
@@ -33,10 +31,8 @@ const UPDATES_PER_REPORT: u32 = 4;
 const MAX_FINAL_REPORT_ATTEMPTS: u32 = 5;
 /// The maximum number of characters of an error message sent to the server.
 const MAX_MESSAGE_CHARS: usize = 250;
-/// The minimum file size for which peer discovery is worth its round trips to the server.
-const MIN_BYTES_FOR_PEERS: u64 = 4 << 20;
 
-/// A file on a server.
+/// A file or folder on a server.
 pub struct RemoteFile<'a> {
     /// Name or ID of the project.
     pub project: &'a str,
@@ -44,7 +40,7 @@ pub struct RemoteFile<'a> {
     pub path: &'a str,
 }
 
-/// Options for downloading a file.
+/// Options for a download.
 #[derive(Clone, Copy, Debug)]
 pub struct DownloadOptions<'a> {
     /// The destination path, or the folder to download into.
@@ -68,76 +64,71 @@ pub struct DownloadedFile {
     pub received_bytes: u64,
 }
 
-/// Downloads a file. `connect` opens a connection.
-///
-/// # Errors
-/// - `NotFound` if the file does not exist, or `IsADirectory` if the path is a folder.
-/// - `Invalid` if the destination exists and is not a file.
-/// - `Conflict` if another command is downloading to the same destination.
-/// - `Corrupt` if the content repeatedly fails verification.
-/// - `Denied` if the transfer is canceled.
-/// - `Unavailable` if the server is unreachable at the start, or later stays unreachable for ten minutes.
-/// - Disk errors.
-pub fn download(
-    connect: &dyn Fn() -> Result<ApiClient>,
-    from: &RemoteFile<'_>,
-    options: DownloadOptions<'_>,
-    deps: TransferDeps<'_>,
-) -> Result<DownloadedFile> {
-    let path = DrivePath::parse(from.path)?;
-    let name =
-        path.names().last().ok_or_else(|| Error::invalid("expected the path of a file in the project"))?;
-    let connection = connect()?;
-    let origin = Arc::new(HttpOrigin::new(connect()?, from.project));
-    let mut deadline = RetryDeadline::new(options.wait_forever);
-    let show = |step: String| (deps.report)(&TaskProgress { step, done: 0, total: 0, bytes: true });
-    let begin = || -> Result<(Node, Download<'_>, Target, String)> {
-        let node = find(&*origin, &path)?;
-        let root = node.manifest_root().ok_or_else(|| not_a_file(&node, &path))?;
-        let download = Download::new(&*origin, node.id, root)?;
-        // Open the target before making the request. If opening failed afterwards, the transfer would linger
-        // until it expires.
-        let target = Target::open(options.destination, name)?;
-        let request_mode = Some(RequestMode::Delta);
-        let request = NewDownload { file_path: from.path.to_owned(), request_mode, ..NewDownload::default() };
-        Ok((node, download, target, connection.request_file(from.project, &request)?.download_id))
-    };
-    let (node, download, target, id) = loop {
-        match begin() {
-            Ok(begun) => break begun,
-            Err(error) => wait(deps, error, &mut deadline, show)?,
-        }
-    };
-    deadline.record_progress();
-    let use_peers = options.use_peers && node.size_bytes() >= MIN_BYTES_FOR_PEERS;
-    let _peers = use_peers.then(|| PeerSocket::start(&origin, None, deps.jitter)).transpose()?;
-    let transfer = Transfer {
-        connection: &connection,
-        project: from.project,
-        id,
-        download,
-        path: from.path,
-        stall_reason: Mutex::default(),
-        commands: Mutex::new(CommandState { command: Command::Continue, requests: Cancel::new() }),
-        changed: Condvar::new(),
-        deps,
-    };
-    let outcome = transfer.run(&target, options.connections, &mut deadline);
-    match outcome.and_then(|()| target.publish(node.mtime, node.mode)) {
-        Ok(()) => {
-            transfer.report_completion();
-            Ok(DownloadedFile {
-                path: target.path,
-                size_bytes: transfer.download.size_bytes(),
-                received_bytes: transfer.download.received_bytes(),
-            })
-        }
-        Err(error) => {
-            if let Some(report) = failure_report(&error) {
-                // Return the original error, even if reporting it fails.
-                let _ = transfer.send(&report);
+/// The connections and options that the files of one download share.
+#[derive(Clone, Copy)]
+pub(super) struct Downloader<'a> {
+    pub(super) connection: &'a ApiClient,
+    pub(super) origin: &'a HttpOrigin,
+    pub(super) project: &'a str,
+    pub(super) options: DownloadOptions<'a>,
+    pub(super) deps: TransferDeps<'a>,
+}
+
+impl Downloader<'_> {
+    /// Returns the retry deadline for a server that has already responded.
+    pub(super) fn deadline(&self) -> RetryDeadline {
+        let mut deadline = RetryDeadline::new(self.options.wait_forever);
+        deadline.record_progress();
+        deadline
+    }
+
+    /// Repeats `request` while the server is unreachable, until `deadline` has passed.
+    pub(super) fn retry<T>(&self, mut deadline: RetryDeadline, request: impl Fn() -> Result<T>) -> Result<T> {
+        loop {
+            match request() {
+                Ok(response) => return Ok(response),
+                Err(error) => wait(self.deps, error, &mut deadline, |why| self.deps.show(why))?,
             }
-            Err(error)
+        }
+    }
+
+    /// Downloads the file `node`, which is at `path` in the project, as a transfer that the server tracks.
+    pub(super) fn download(&self, node: &Node, path: &str, target: Target) -> Result<DownloadedFile> {
+        let Self { connection, origin, project, options, deps } = *self;
+        let root =
+            node.manifest_root().ok_or_else(|| Error::invalid(format!("{path} is not a regular file")))?;
+        let download = self.retry(self.deadline(), || Download::new(origin, node.id, root))?;
+        let request_mode = Some(RequestMode::Delta);
+        let request = NewDownload { file_path: path.to_owned(), request_mode, ..NewDownload::default() };
+        let id = self.retry(self.deadline(), || connection.request_file(project, &request))?.download_id;
+        let transfer = Transfer {
+            connection,
+            project,
+            id,
+            download,
+            path,
+            stall_reason: Mutex::default(),
+            commands: Mutex::new(CommandState { command: Command::Continue, requests: Cancel::new() }),
+            changed: Condvar::new(),
+            deps,
+        };
+        let outcome = transfer.run(&target, options.connections, &mut self.deadline());
+        match outcome.and_then(|()| target.publish(node.mtime, node.mode)) {
+            Ok(()) => {
+                transfer.report_completion();
+                Ok(DownloadedFile {
+                    path: target.path,
+                    size_bytes: transfer.download.size_bytes(),
+                    received_bytes: transfer.download.received_bytes(),
+                })
+            }
+            Err(error) => {
+                if let Some(report) = failure_report(&error) {
+                    // Return the original error, even if reporting it fails.
+                    let _ = transfer.send(&report);
+                }
+                Err(error)
+            }
         }
     }
 }
@@ -155,29 +146,11 @@ fn failure_report(error: &Error) -> Option<TransferChange> {
     Some(TransferChange { error_message: Some(why), ..TransferChange::new(TransferAction::Fail) })
 }
 
-/// Returns the node at `path`.
-fn find(origin: &dyn Origin, path: &DrivePath) -> Result<Node> {
-    let mut node = origin.project()?.root.node;
-    for name in path.names() {
-        let missing = || Error::not_found(format!("{path} does not exist"));
-        node = origin.lookup(node.id, name)?.ok_or_else(missing)?.node;
-    }
-    Ok(node)
-}
-
-fn not_a_file(node: &Node, path: &DrivePath) -> Error {
-    if node.is_folder() {
-        let hint = "`larder copy` can also download folders";
-        return Error::new(ErrorKind::IsADirectory, format!("{path} is a folder")).with_hint(hint);
-    }
-    Error::invalid(format!("{path} is not a regular file"))
-}
-
 /// Waits before retrying if the server was unreachable, and passes the reason to `show`.
 ///
 /// # Errors
 /// Returns `error` if it is not transient, or the retry deadline has passed.
-fn wait(
+pub(super) fn wait(
     deps: TransferDeps<'_>,
     error: Error,
     deadline: &mut RetryDeadline,
@@ -262,7 +235,7 @@ impl Transfer<'_> {
                     if error.kind() != ErrorKind::Unavailable {
                         return error;
                     }
-                    error.with_hint("run the command again later: it resumes where it stopped")
+                    error.with_hint(RESUME_HINT)
                 },
             )?;
             *self.stall_reason.lock() = None;

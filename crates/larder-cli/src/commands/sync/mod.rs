@@ -127,7 +127,7 @@ impl SyncArgs {
         let pair = SyncPair::new(context, &server.url, &format!("{id}{folder}"), &local)?;
         let deps = FolderDeps {
             origin: origin.clone(),
-            ids: pair.shared_ids(&server.url, &id),
+            ids: pairs::shared_ids(context, &server.url, &id)?,
             project: id,
             remote: folder,
             local,

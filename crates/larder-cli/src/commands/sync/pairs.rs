@@ -63,13 +63,6 @@ impl SyncPair {
         Ok(Self { data, local: local.to_owned(), remote })
     }
 
-    /// Returns the pool of IDs for new nodes that is shared by all of this user's folders that sync with
-    /// `project` on `server`.
-    pub fn shared_ids(&self, server: &str, project: &str) -> SharedIds {
-        let name = ChunkId::from_body(format!("{server}\0{project}").as_bytes()).prefix();
-        SharedIds::new(self.data.with_file_name(format!("ids-{name:016x}")))
-    }
-
     /// Saves the pair's record, unless it is unchanged.
     pub fn save(&self) -> Result<()> {
         let local = escape_bytes(self.local.as_os_str().as_bytes());
@@ -161,6 +154,14 @@ fn state_directory(context: &CliContext) -> Option<PathBuf> {
         Some(data) => Some(data.join(STATE_DIR)),
         None => Some(paths::user_data()?.join(STATE_DIR)),
     }
+}
+
+/// Returns the pool of IDs for new nodes that all of this user's synced folders and uploads share for
+/// `project` on `server`.
+pub fn shared_ids(context: &CliContext, server: &str, project: &str) -> Result<SharedIds> {
+    let name = ChunkId::from_body(format!("{server}\0{project}").as_bytes()).prefix();
+    let state_root = state_directory(context).ok_or_else(paths::no_home_error)?;
+    Ok(SharedIds::new(state_root.join(format!("ids-{name:016x}"))))
 }
 
 #[cfg(test)]

@@ -1,0 +1,279 @@
+//! Downloads a file, or a folder with everything in it.
+//!
+//! The small files of a folder are fetched in batches and flushed together. Every other file is a transfer
+//! that the server tracks, which costs a few round trips.
+
+use super::deps::TransferDeps;
+use super::download::{DownloadOptions, DownloadedFile, Downloader, RemoteFile, wait};
+use super::target::{Target, TargetBatch};
+use crate::peer_socket::PeerSocket;
+use crate::{ApiClient, HttpOrigin};
+use bytes::Bytes;
+use larder_core::{ChunkId, DrivePath, Error, ErrorKind, ManifestRoot, Node, Result};
+use larder_device_proto::{MAX_CHUNK_BYTES, MAX_FETCH_CHUNKS, Origin};
+use larder_drive::maintenance::TaskProgress;
+use larder_policy::folder_sync::TreePath;
+use larder_policy::folder_sync::path::parent;
+use larder_policy::transfer::RetryDeadline;
+use larder_sync::folder::list_tree;
+use larder_sync::{Download, fetch_small_files, group_by_size, parallel_for_each};
+use parking_lot::Mutex;
+use std::collections::{HashMap, HashSet};
+use std::ffi::OsStr;
+use std::fs::File;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The minimum file size for which a tracked transfer and peer discovery are worth their round trips.
+const LARGE_FILE_BYTES: u64 = 4 << 20;
+
+/// Receives the path of an item in the project, and either the downloaded file or the reason why the item was
+/// skipped. Skipping a folder skips everything in it.
+pub type OnDownloaded<'a> = &'a (dyn Fn(&str, Result<DownloadedFile>) + Sync);
+
+/// Downloads a file, or a folder recursively. `connect` opens a connection.
+///
+/// # Errors
+/// - `NotFound` if the path does not exist.
+/// - `Denied` if a transfer is canceled.
+/// - `Unavailable` if the server is unreachable at the start, or later stays unreachable for ten minutes.
+/// - `NoSpace` if the disk is full.
+///
+/// The following errors only skip the file if it is part of a folder:
+/// - `Invalid` if the source is not a regular file, or the destination exists and is not one.
+/// - `Conflict` if another command is downloading to the same destination.
+/// - `Corrupt` if the content repeatedly fails verification.
+pub fn download(
+    connect: &dyn Fn() -> Result<ApiClient>,
+    from: &RemoteFile<'_>,
+    options: DownloadOptions<'_>,
+    deps: TransferDeps<'_>,
+    on_done: OnDownloaded<'_>,
+) -> Result<()> {
+    let path = DrivePath::from_text(from.path)?;
+    let connection = &connect()?;
+    let origin = &Arc::new(HttpOrigin::new(connect()?, from.project));
+    let downloader = Downloader { connection, origin, project: from.project, options, deps };
+    let start_peers = |size_bytes: u64| {
+        let use_peers = options.use_peers && size_bytes >= LARGE_FILE_BYTES;
+        use_peers.then(|| PeerSocket::start(origin, None, deps.jitter)).transpose()
+    };
+    let node = downloader.retry(RetryDeadline::new(options.wait_forever), || find(&**origin, &path))?;
+    let name = path.names().last().map_or(from.project.as_bytes(), |name| name.as_bytes());
+    let to = options.destination;
+    let to = if to.is_dir() { to.join(OsStr::from_bytes(name)) } else { to.to_owned() };
+    if !node.is_folder() {
+        let _peers = start_peers(node.size_bytes())?;
+        on_done(from.path, Ok(downloader.download(&node, from.path, Target::open(&to)?)?));
+        return Ok(());
+    }
+    let folder = FolderDownload { downloader, on_done };
+    let files = folder.make_folders(&node, &path, &to)?;
+    let mut large = folder.download_small(files)?;
+    large.sort_by(|a, b| a.path.cmp(&b.path));
+    let _peers = start_peers(large.iter().map(|file| file.node.size_bytes()).max().unwrap_or(0))?;
+    large.iter().try_for_each(|file| folder.download_tracked(file))
+}
+
+/// Returns the node at `path`.
+fn find(origin: &dyn Origin, path: &DrivePath) -> Result<Node> {
+    let mut node = origin.project()?.root.node;
+    for name in path.names() {
+        let missing = || Error::not_found(format!("{path} does not exist"));
+        node = origin.lookup(node.id, name)?.ok_or_else(missing)?.node;
+    }
+    Ok(node)
+}
+
+/// A regular file of the folder.
+struct WantedFile {
+    node: Node,
+    root: ManifestRoot,
+    /// The path in the project.
+    path: String,
+    local: PathBuf,
+}
+
+/// A download of a folder.
+struct FolderDownload<'a> {
+    downloader: Downloader<'a>,
+    on_done: OnDownloaded<'a>,
+}
+
+impl FolderDownload<'_> {
+    /// Lists `folder`, creates it and its subfolders at `to`, and returns the files.
+    fn make_folders(&self, folder: &Node, from: &DrivePath, to: &Path) -> Result<Vec<WantedFile>> {
+        let make =
+            |path: &Path| std::fs::create_dir_all(path).map_err(|e| Error::io(path.display().to_string(), e));
+        let origin = self.downloader.origin;
+        self.downloader.deps.show("Listing".to_owned());
+        let list = || list_tree(origin, folder.id, vec![(TreePath::new(), folder.id)], &|_, _| false);
+        let mut entries = self.downloader.retry(self.downloader.deadline(), list)?;
+        entries.sort_by(|a, b| a.0.cmp(&b.0));
+        make(to)?;
+        let mut folders = HashSet::from([TreePath::new()]);
+        let mut files = Vec::new();
+        for (relative, found) in entries {
+            if !folders.contains(parent(&relative)) {
+                continue;
+            }
+            // The path consists of validated names, so it cannot lead out of `to`.
+            let local = to.join(OsStr::from_bytes(&relative));
+            let below = DrivePath::parse(&relative)?;
+            let names: Vec<_> = from.names().iter().chain(below.names()).map(|name| name.to_text()).collect();
+            let path = names.join("/");
+            if let Some(root) = found.node.manifest_root().cloned() {
+                files.push(WantedFile { node: found.node, root, path, local });
+            } else if !found.node.is_folder() {
+                self.report(&path, Err(Error::unsupported("not a regular file or folder")))?;
+            } else if let Err(error) = make(&local) {
+                self.report(&path, Err(error))?;
+            } else {
+                folders.insert(relative);
+            }
+        }
+        Ok(files)
+    }
+
+    /// Downloads the small files in batches, and returns the files that need a transfer of their own.
+    fn download_small(&self, files: Vec<WantedFile>) -> Result<Vec<WantedFile>> {
+        let is_small = |file: &WantedFile| file.root.depth == 0 && file.root.size_bytes < LARGE_FILE_BYTES;
+        let (small, large): (Vec<_>, Vec<_>) = files.into_iter().partition(is_small);
+        let remaining = Mutex::new(large);
+        let size = |file: &WantedFile| file.root.size_bytes;
+        let total = small.iter().map(size).sum();
+        let done_bytes = AtomicU64::new(0);
+        let advance = |bytes: u64| {
+            let done = done_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+            (self.downloader.deps.report)(&TaskProgress {
+                step: "Downloading".into(),
+                done,
+                total,
+                bytes: true,
+            });
+        };
+        advance(0);
+        // Twice as many threads keep the connections busy, because a thread spends part of its time writing.
+        let threads = 2 * self.downloader.options.connections;
+        let groups = group_by_size(small, size, MAX_FETCH_CHUNKS);
+        parallel_for_each("larder-download", threads, groups.into_iter(), |group| {
+            let bytes = group.iter().map(size).sum();
+            let incomplete = self.download_group(group)?;
+            remaining.lock().extend(incomplete);
+            advance(bytes);
+            Ok(())
+        })?;
+        Ok(remaining.into_inner())
+    }
+
+    /// Downloads one batch. Returns the files whose chunks did not arrive, for example from a host device.
+    fn download_group(&self, files: Vec<WantedFile>) -> Result<Vec<WantedFile>> {
+        let mut chunks = HashMap::new();
+        for file in &files {
+            read_unchanged_chunks(file, &mut chunks);
+        }
+        let mut counted: HashSet<ChunkId> = chunks.keys().copied().collect();
+        self.fetch(&files, &mut chunks)?;
+        let has_arrived = |file: &WantedFile| {
+            file.root.extents.iter().all(|extent| extent.id.is_hole() || chunks.contains_key(&extent.id))
+        };
+        let (files, incomplete): (Vec<_>, Vec<_>) = files.into_iter().partition(has_arrived);
+        let mut batch = TargetBatch::new(files.len());
+        let mut staged = Vec::new();
+        for file in &files {
+            let mut stage = || -> Result<_> {
+                let download = Download::new(self.downloader.origin, file.node.id, &file.root)?;
+                let target = Target::open(&file.local)?;
+                download.find_missing(target.part.file())?;
+                download.write_chunks(&chunks, target.part.file())?;
+                Ok((file, download, batch.stage(target)?))
+            };
+            match stage() {
+                Ok(item) => staged.push(item),
+                Err(error) => self.report(&file.path, Err(error))?,
+            }
+        }
+        batch.flush()?;
+        let mut outcomes = Vec::new();
+        for (file, download, target) in staged {
+            let published =
+                target.publish(|part| download.find_missing(part), file.node.mtime, file.node.mode);
+            outcomes.push((file, published));
+        }
+        batch.flush()?;
+        for (file, published) in outcomes {
+            let received =
+                file.root.extents.iter().filter(|extent| !extent.id.is_hole() && counted.insert(extent.id));
+            let received_bytes = received.map(|extent| extent.len_bytes).sum();
+            let done =
+                DownloadedFile { path: file.local.clone(), size_bytes: file.root.size_bytes, received_bytes };
+            self.report(&file.path, published.map(|()| done))?;
+        }
+        Ok(incomplete)
+    }
+
+    /// Fetches the chunks of a batch, even if the connection is lost repeatedly.
+    fn fetch(&self, files: &[WantedFile], chunks: &mut HashMap<ChunkId, Bytes>) -> Result<()> {
+        let Downloader { origin, deps, .. } = self.downloader;
+        let mut deadline = self.downloader.deadline();
+        loop {
+            let before = chunks.len();
+            let wanted = files.iter().map(|file| (file.node.id, &file.root));
+            let Err(error) = fetch_small_files(origin, wanted, chunks) else { return Ok(()) };
+            if chunks.len() > before {
+                deadline.record_progress();
+            } else if error.kind() != ErrorKind::Unavailable || origin.project().is_ok() {
+                // The server responds, so a single file may be at fault.
+                tracing::debug!(%error, "batched fetch failed; requesting small files individually");
+                return Ok(());
+            } else {
+                wait(deps, error, &mut deadline, |why| deps.show(why))?;
+            }
+        }
+    }
+
+    fn download_tracked(&self, file: &WantedFile) -> Result<()> {
+        let target = match Target::open(&file.local) {
+            Ok(target) => target,
+            Err(error) => return self.report(&file.path, Err(error)),
+        };
+        match self.downloader.download(&file.node, &file.path, target) {
+            Err(error) if error.is_transient() || error.kind() == ErrorKind::Denied => Err(error),
+            outcome => self.report(&file.path, outcome),
+        }
+    }
+
+    /// Reports the outcome for an item. Fails instead if the disk is full, which affects all files.
+    fn report(&self, path: &str, outcome: Result<DownloadedFile>) -> Result<()> {
+        match outcome {
+            Err(error) if matches!(error.kind(), ErrorKind::NoSpace | ErrorKind::QuotaExceeded) => Err(error),
+            outcome => {
+                (self.on_done)(path, outcome);
+                Ok(())
+            }
+        }
+    }
+}
+
+/// Adds the chunks that the destination already has at the right offsets, so that resuming an interrupted
+/// download of a folder does not fetch its finished files again.
+fn read_unchanged_chunks(file: &WantedFile, chunks: &mut HashMap<ChunkId, Bytes>) {
+    // Opening a FIFO would block.
+    if !file.local.is_file() {
+        return;
+    }
+    let Ok(old) = File::open(&file.local) else { return };
+    let mut offset = 0_u64;
+    for extent in &file.root.extents {
+        if !extent.id.is_hole() && extent.len_bytes <= MAX_CHUNK_BYTES as u64 {
+            let mut body = vec![0; extent.len_bytes as usize];
+            if old.read_exact_at(&mut body, offset).is_ok() && ChunkId::from_body(&body) == extent.id {
+                chunks.insert(extent.id, body.into());
+            }
+        }
+        offset = offset.saturating_add(extent.len_bytes);
+    }
+}
