@@ -76,7 +76,8 @@ pub(crate) async fn read_wanted(
     Ok(WantedChunks { node, ids: ids.iter().map(|id| ChunkId(*id)).collect() })
 }
 
-/// Sends a batch of one node's chunks, in the requested order.
+/// Sends a batch of one node's chunks, in the requested order. The root has all chunks that the project
+/// possesses.
 pub(crate) async fn send_batch(
     service: Arc<Service>,
     wanted: WantedChunks,
@@ -85,7 +86,12 @@ pub(crate) async fn send_batch(
     let shared = service.clone();
     let prepare = move || {
         let pin = shared.drive.commits().pin_snapshot();
-        let referenced = shared.chunk_lists.referenced(&shared.drive, node, &ids)?;
+        let referenced = if node == NodeId::ROOT {
+            let missing = shared.drive.chunks().missing(&ids)?;
+            ids.iter().filter(|id| !id.is_hole() && !missing.contains(id)).copied().collect()
+        } else {
+            shared.chunk_lists.referenced(&shared.drive, node, &ids)?
+        };
         // Only check chunks that the file references. The others do not need a host device to be online.
         let listed: Vec<ChunkId> = ids.iter().filter(|id| referenced.contains(*id)).copied().collect();
         shared.drive.hosted().check_chunks(node, &listed)?;

@@ -100,6 +100,9 @@ impl Route {
             Route::MissingChunks | Route::UploadChunks | Route::Commits | Route::Ranges => {
                 Some(ProjectAction::Write)
             }
+            // The root serves every chunk of the project. Only a writer could read those anyway, by
+            // committing a file that refers to them.
+            Route::Chunks(NodeId::ROOT) => Some(ProjectAction::Write),
             Route::RegisterHosted | Route::HostSocket => Some(ProjectAction::Write),
             _ => Some(ProjectAction::Read),
         }

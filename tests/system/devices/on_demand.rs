@@ -4,6 +4,7 @@
 
 #![cfg(target_os = "linux")]
 
+mod copies;
 mod replaced;
 pub mod toolchain;
 

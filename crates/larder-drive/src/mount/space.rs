@@ -7,8 +7,10 @@ use super::working_file::{MAX_FILE_BYTES, WHOLE_FILE, WorkingFile, too_large_err
 use super::{Allocate, FileOffset, Handle, Mount, Seek};
 use crate::fetch::ReadContext;
 use bytes::Bytes;
-use larder_core::{Error, Result};
+use larder_core::{ChunkId, Error, Result};
+use larder_device_proto::MAX_MISSING_QUERY_IDS;
 use larder_store::Lease;
+use std::collections::HashSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -59,7 +61,7 @@ impl Mount {
     ///
     /// # Errors
     /// `Invalid` for overlapping ranges or a bad handle; `TooLarge`; `NoSpace`; `Unsupported` if the first
-    /// bytes are only on this device's server, in which case the kernel falls back to reading and writing.
+    /// bytes have to be downloaded, in which case the kernel falls back to reading and writing.
     pub fn copy_range(&self, from: FileOffset, to: FileOffset, len: u64) -> Result<u64> {
         let source = self.table.handle(from.handle)?;
         let target = self.table.writer(to.handle)?;
@@ -76,6 +78,7 @@ impl Mount {
             return Err(Error::invalid("copy: the ranges overlap"));
         }
         let (parts, _lease) = source.file.copy_parts(from, source_end)?;
+        let on_server = self.confirm_on_server(&parts)?;
         let mut copied = 0;
         for part in parts {
             let len = part.len();
@@ -84,7 +87,7 @@ impl Mount {
                     target.file.write(Some(target_offset + copied), &bytes).map(|len| len as u64)
                 }
                 CopyPart::Fragment(fragment) => {
-                    target.file.insert_reference(target_offset + copied, fragment)
+                    target.file.insert_reference(target_offset + copied, fragment, &on_server)
                 }
             };
             match written {
@@ -96,8 +99,44 @@ impl Mount {
         }
         Ok(copied)
     }
+
+    /// Returns the chunks of `parts` that this device lacks, but that a copy may refer to because the server
+    /// has just confirmed that it stores them.
+    ///
+    /// Until the copy is pushed, only its source keeps these chunks alive. The result is therefore empty
+    /// while this device cannot push.
+    fn confirm_on_server(&self, parts: &[CopyPart]) -> Result<HashSet<ChunkId>> {
+        let drive = &self.drive;
+        let mut confirmed = HashSet::new();
+        let fetcher = drive.fetcher().filter(|fetcher| fetcher.sending_pause().is_none());
+        let Some(server) = fetcher.and_then(|fetcher| fetcher.source().server()) else {
+            return Ok(confirmed);
+        };
+        if parts.iter().map(CopyPart::len).sum::<u64>() < MIN_REMOTE_COPY_BYTES {
+            return Ok(confirmed);
+        }
+        let mut ids = Vec::new();
+        for part in parts {
+            if let CopyPart::Fragment(fragment) = part {
+                ids.extend(fragment.chunk());
+            }
+        }
+        ids.sort_unstable();
+        ids.dedup();
+        for ids in drive.chunks().missing(&ids)?.chunks(MAX_MISSING_QUERY_IDS) {
+            // If the server is unreachable, the read that replaces the copy reports the error.
+            if !server.missing(ids).is_ok_and(|missing| missing.is_empty()) {
+                return Ok(HashSet::new());
+            }
+            confirmed.extend(ids);
+        }
+        Ok(confirmed)
+    }
 }
 
+/// Minimum size of a copy that refers to chunks on the server. On a home connection, downloading less than
+/// this is faster than the round trip that confirms the chunks.
+const MIN_REMOTE_COPY_BYTES: u64 = 256 << 10;
 /// Maximum number of staged bytes that one copy call reads into memory. The caller continues from there.
 const MAX_STAGED_COPY_BYTES: u64 = 4 << 20;
 
@@ -216,17 +255,15 @@ impl WorkingFile {
     /// Makes the range at `offset` reference the content of `fragment`.
     ///
     /// # Errors
-    /// `Unsupported` if the chunk is only on this device's server. The server only serves chunks as part of
-    /// file content that it knows, so the chunk would be unreadable through the new, not yet uploaded
-    /// content.
-    fn insert_reference(&self, offset: u64, fragment: Fragment) -> Result<u64> {
+    /// `Unsupported` if the chunk is neither on this device nor in `on_server`.
+    fn insert_reference(&self, offset: u64, fragment: Fragment, on_server: &HashSet<ChunkId>) -> Result<u64> {
         let mut data = self.lock_for_change()?;
         self.wait_for_chunking(&mut data);
         if let BackingStore::Chunk { id, .. } = fragment.backing {
             // Lease before the lookup, so that a chunk found to be present stays present.
             self.lease(&mut data).protect(&id);
             let drive = &self.shared.drive;
-            if drive.is_remote() && !drive.chunks().missing(&[id])?.is_empty() {
+            if drive.is_remote() && !on_server.contains(&id) && !drive.chunks().missing(&[id])?.is_empty() {
                 return Err(Error::unsupported("copy: the content is not on this device"));
             }
         }

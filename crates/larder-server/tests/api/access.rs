@@ -43,7 +43,7 @@ enum RequestBody {
 }
 
 /// The endpoints, spelled as in `PROTOCOL.md`. The last one changes the owner's password.
-const EXPECTED: [(&str, RequestBody, Row); 23] = [
+const EXPECTED: [(&str, RequestBody, Row); 24] = [
     ("GET /projects/PROJECT", RequestBody::Nothing, READ),
     ("GET /projects/PROJECT/nodes/ID", RequestBody::Nothing, READ),
     ("GET /projects/PROJECT/nodes/ID/entries", RequestBody::Nothing, READ),
@@ -54,6 +54,7 @@ const EXPECTED: [(&str, RequestBody, Row); 23] = [
     ("POST /projects/PROJECT/chunks/read", RequestBody::FileChunk, READ),
     ("GET /projects/PROJECT/changes?after=CURSOR", RequestBody::Nothing, READ),
     ("GET /projects/PROJECT/news?after=CURSOR", RequestBody::Nothing, READ),
+    ("POST /projects/PROJECT/nodes/1/chunks", RequestBody::ChunkId, WRITE),
     ("POST /projects/PROJECT/chunks/missing", RequestBody::ChunkId, WRITE),
     ("POST /projects/PROJECT/chunks", RequestBody::Chunk, WRITE),
     ("POST /projects/PROJECT/commits", RequestBody::Json(r#"{"entries":[]}"#), WRITE),
@@ -231,4 +232,17 @@ fn every_endpoint_matches_the_access_table() {
     for call in PROTOCOL.lines().filter_map(|line| line.strip_prefix("### `")?.split(['`', '?']).next()) {
         assert!(is_listed(call), "{call} is not listed");
     }
+}
+
+#[test]
+fn the_root_serves_only_the_chunks_of_its_own_project() {
+    let world = World::new();
+    let People { project, owner, .. } = People::new(&world);
+    PhotosProject::new(&world, &project, &owner);
+    world.put(NodeId::ROOT, "secret", b"in another project");
+    let ids = [ChunkId::from_body(CONTENT), ChunkId::from_body(b"in another project"), ChunkId::HOLE];
+    let line = format!("POST /projects/{project}/nodes/1/chunks");
+    let device = add_device(&world, &owner).1;
+    let response = send_unread(&world, Ok(&device), &line, BYTES, ids.map(|id| id.0).concat());
+    assert_eq!(crate::support::frames(&world.response(response).body), [Some(CONTENT.to_vec()), None, None]);
 }

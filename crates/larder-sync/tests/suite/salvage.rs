@@ -223,6 +223,24 @@ fn edited_copy_of_a_hosted_file_gets_no_holes() {
 }
 
 #[test]
+fn copy_of_a_purged_file_is_recovered_and_does_not_block_the_outbox() {
+    let server = Server::new();
+    let purged = ChunkId([7; 32]);
+    server.missing_chunks.lock().push(purged);
+    let device = Device::new(&server, &Arc::default());
+    let mut manifest = Manifest::default();
+    manifest.push(purged, CHUNK_BYTES as u64);
+    let root = manifest.to_root(|_, _| Ok(())).expect("the manifest needs no pages");
+    for name in ["copy", "second copy"] {
+        device.create(name, root.clone());
+    }
+    device.push();
+    let entries = server.catalog.list(ROOT, None, 10).expect("the root is listed");
+    let is_folder: Vec<bool> = entries.iter().map(|entry| entry.node.is_folder()).collect();
+    assert_eq!(is_folder, [true], "only the recovery folder exists, and no copy looks intact");
+}
+
+#[test]
 fn recovered_copy_can_combine_chunks_from_several_files() {
     let server = Server::new();
     let ids = ["a", "b"].map(|name| {

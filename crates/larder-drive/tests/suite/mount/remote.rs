@@ -249,14 +249,13 @@ fn reads_need_no_space_on_the_disk() {
 }
 
 #[test]
-fn copies_refer_only_to_chunks_on_the_device() {
+fn small_copies_refer_only_to_chunks_on_the_device() {
     let device = Device::new(2, TIMEOUT);
     let actor = Actor::new(Frontend::Mount, 0, 0, "");
     let created = device.mount.create(&actor, (ROOT, name("copy")), 0o644, RDWR);
     let (_, copy) = created.expect("the file is created");
     let file_bytes = 2 * CHUNK_BYTES as u64;
     let copied = || device.mount.copy_range(device.handle.at(0), copy.at(0), file_bytes);
-    // The server does not know about the copy, so it would not serve any chunks for it.
     assert_eq!(copied().expect_err("the content is on the server").kind(), ErrorKind::Unsupported);
     device.mount.read(device.handle, 0, 2 * CHUNK_BYTES).expect("the file is read");
     let started = Instant::now();
@@ -265,6 +264,32 @@ fn copies_refer_only_to_chunks_on_the_device() {
         std::thread::yield_now();
     }
     assert_eq!(copied().expect("the content is on the device"), file_bytes);
+    device.mount.release(copy).expect("the copy is published");
+}
+
+#[test]
+fn large_copies_refer_to_chunks_that_the_server_has_confirmed() {
+    let device = Device::new(4, TIMEOUT);
+    let actor = Actor::new(Frontend::Mount, 0, 0, "");
+    let created = device.mount.create(&actor, (ROOT, name("copy")), 0o644, RDWR);
+    let (_, copy) = created.expect("the file is created");
+    let file_bytes = 4 * CHUNK_BYTES as u64;
+    let copied =
+        || device.mount.copy_range(device.handle.at(0), copy.at(0), file_bytes).map_err(|e| e.kind());
+
+    device.server.missing_chunks.lock().push(device.ids[3]);
+    assert_eq!(copied(), Err(ErrorKind::Unsupported), "the chunk is purged, or only on a host device");
+    device.server.missing_chunks.lock().clear();
+    device.server.is_read_only.store(true, Ordering::Relaxed);
+    assert_eq!(copied(), Err(ErrorKind::Unsupported), "the copy could not be pushed");
+    device.server.is_read_only.store(false, Ordering::Relaxed);
+    assert_eq!(copied(), Ok(file_bytes));
+    assert_eq!(device.server.chunks.sent(), 0);
+
+    // The server does not know the copy yet.
+    device.server.chunk_files.lock().extend(device.ids.iter().map(|id| (*id, ROOT)));
+    let read = device.mount.read(copy, 3 * CHUNK_BYTES as u64, CHUNK_BYTES).expect("the copy is read");
+    assert!(read.concat() == noise(3, CHUNK_BYTES));
     device.mount.release(copy).expect("the copy is published");
 }
 

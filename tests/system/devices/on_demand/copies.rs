@@ -1,0 +1,64 @@
+//! Tests copying online-only files within a mount.
+
+use crate::support::process;
+use crate::support::world::{Device, World};
+use std::fs;
+
+/// Large enough that the manifest needs a page.
+const FILE_BYTES: usize = 24 << 20;
+
+/// Returns a device that has not read the file `film`, and the file's content.
+fn cold_device(world: &World) -> (Device, Vec<u8>) {
+    let content = world.random_bytes(FILE_BYTES);
+    world.server().client().ok("PUT", "/dav/home/film", &[], &content);
+    (world.device(), content)
+}
+
+/// Copies `film` with cp(1), and returns the number of bytes that the device has received meanwhile.
+fn copy(world: &World, device: &Device) -> u64 {
+    let before = world.proxy.bytes_to_devices();
+    let [from, to] = ["film", "copy"].map(|name| device.path(name).display().to_string());
+    process::ok("cp", &[&from, &to], 120);
+    world.proxy.bytes_to_devices() - before
+}
+
+#[test]
+fn copying_an_online_only_file_moves_no_content() {
+    let Some(world) = World::new() else { return };
+    let (device, content) = cold_device(&world);
+    copy(&world, &device);
+    device.push();
+    let moved = world.proxy.bytes_to_devices() + world.proxy.bytes_to_server();
+    assert!(moved < 64 << 10, "{moved} bytes");
+    assert!(world.get("copy") == content);
+    world.shut_down(vec![device]);
+}
+
+#[test]
+fn unpushed_copy_survives_a_crash_and_the_deletion_of_its_source() {
+    let Some(world) = World::new() else { return };
+    let (mut device, content) = cold_device(&world);
+    world.proxy.drop_requests_to(Some("/commits"));
+    assert!(copy(&world, &device) < 64 << 10);
+    fs::remove_file(device.path("film")).expect("the source is removed");
+    world.server().client().ok("DELETE", "/dav/home/film", &[], b"");
+    device.kill();
+    device.mount(&world);
+    assert!(device.read("copy") == content);
+    assert!(device.pending_changes() > 0);
+    world.proxy.drop_requests_to(None);
+    device.push();
+    assert!(world.get("copy") == content);
+    world.shut_down(vec![device]);
+}
+
+#[test]
+fn copy_downloads_its_content_while_uploads_are_paused() {
+    let Some(world) = World::new() else { return };
+    let (device, _) = cold_device(&world);
+    device.env.run(&["pause", "--up"], 60).ok();
+    assert!(copy(&world, &device) >= FILE_BYTES as u64);
+    device.env.run(&["resume", "--up"], 60).ok();
+    device.push();
+    world.shut_down(vec![device]);
+}
