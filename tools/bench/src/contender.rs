@@ -230,6 +230,17 @@ pub fn find_executable(executable: &str, tools: &Path) -> Option<PathBuf> {
     output.status.success().then(|| PathBuf::from(path.trim()))
 }
 
+/// Runs a command and returns its stdout.
+pub fn output(command: &mut Command) -> io::Result<String> {
+    let result = command.output()?;
+    let printed = String::from_utf8_lossy(&result.stdout).trim().to_owned();
+    if result.status.success() {
+        return Ok(printed);
+    }
+    let args: Vec<_> = command.get_args().collect();
+    Err(io::Error::other(format!("{args:?}: {printed} {}", String::from_utf8_lossy(&result.stderr).trim())))
+}
+
 fn larder(command: &mut Command, dir: &Path, port: u16) {
     command.args(["up", "--no-mount", "--data"]).arg(dir.join("data"));
     command.args(["--listen", &format!("127.0.0.1:{port}")]);

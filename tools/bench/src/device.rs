@@ -102,8 +102,9 @@ impl LoggedInDevice {
     }
 }
 
-fn command(larder: &Path, dir: &Path) -> Command {
-    let mut command = Command::new(larder);
+/// Builds a command that runs `program` in the environment of the device whose folder is `dir`.
+pub fn command(program: &Path, dir: &Path) -> Command {
+    let mut command = Command::new(program);
     command.env("HOME", dir);
     // Devices on the same machine would fetch from each other, but the benchmark measures the server.
     command.env("LARDER_PEERS", "false");

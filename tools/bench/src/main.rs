@@ -17,6 +17,7 @@ mod startup;
 mod table;
 mod throttle;
 mod work_backup;
+mod work_home;
 mod work_mount;
 mod work_remote;
 mod work_rest;
@@ -56,10 +57,13 @@ const CONTENDER_TERMS: &str = "\
 | croc | in the page cache | the code | local relay, `--no-compress`, `--no-local` |
 | wormhole | in the page cache | the code | magic-wormhole with local servers, `--no-listen` |
 | without a backup | as larder | Basic | the same program without `--backup` and `--cluster` |
+| without PostgreSQL | in the bucket | Basic | `--backup` alone; the time includes `larder backup run` |
+| one core | as larder's mount | – | the mount and its caller are pinned to the same core |
 | S3 client | – | signed | latency: Larder's client; throughput: `rclone cat` |
 | ext4 | durable at fsync | – | a plain folder |
 | rclone mount | in its cache; uploaded later | – | local folder; in rows of a remote mount, \
 larder's WebDAV; in backup rows, the bucket; `--vfs-cache-mode full` |
+| sshfs | – | none | defaults; connects to `sftp-server` without SSH |
 | davfs2 | in its cache; uploaded at close | none | over Apache, `delay_upload 0` |
 ";
 
@@ -103,6 +107,7 @@ fn measure(options: &Options) -> io::Result<()> {
             "rest" => work_rest::run(options, &mut table),
             "mount" => work_mount::run(options, &mut table),
             "remote" => work_remote::run(options, &mut table),
+            "home" => work_home::run(options, &mut table),
             "tree" => work_tree::run(options, &mut table),
             "sync" => work_sync::run(options, &mut table),
             "send" => work_send::run(options, &mut table),

@@ -19,26 +19,29 @@ const MIN_COUNT: usize = 64;
 const DEFAULT_NAMES: usize = 1_000_000;
 
 /// The benchmark's parts, in the order that `all` runs them.
-const PARTS: [&str; 13] = [
-    "webdav", "upload", "rest", "mount", "remote", "tree", "sync", "send", "memory", "start", "throttle",
-    "growth", "large",
+const PARTS: [&str; 14] = [
+    "webdav", "upload", "rest", "mount", "remote", "home", "tree", "sync", "send", "memory", "start",
+    "throttle", "growth", "large",
 ];
 /// The workloads of the `growth` part. That part has no choice of contenders, so `--only` also selects these
 /// workloads.
-const GROWTH_WORKLOADS: [&str; 6] = ["writes", "cold", "mounted", "restore", "tail", "takeover"];
+const GROWTH_WORKLOADS: [&str; 7] = ["writes", "cold", "mounted", "restore", "tail", "bulk", "takeover"];
 /// Drive size for the `large` part, as a multiple of the disk size.
 const LARGE_SIZE_FACTOR: u64 = 20;
 
 /// The help text.
 pub const USAGE: &str = "\
-larder-bench [all|webdav|upload|rest|mount|remote|tree|sync|send|memory|start|throttle|growth|large]…
+larder-bench [all|webdav|upload|rest|mount|remote|home|tree|sync|send|memory|start|throttle|growth|large]…
   --rounds N      rounds of the interleaved parts (default 3)
   --size SIZE     size to use in place of 1 GiB, e.g. 64MiB; counts shrink with it (default 1GiB)
-  --only NAME     only this contender, in webdav, mount, tree, sync and send; may be repeated
+  --only NAME     only this contender, in webdav, mount, home, tree, sync and send; may be repeated
   --work NAME     only this work: put, get, small, locks, propfind, copy, sequential, files, random,
                   crowd, read, held, line, git, push, fetch, publish, auth, watchers, schedules,
-                  pages, changed, unchanged, watched; in growth, where --only does the same: writes,
-                  cold, mounted, restore, tail, takeover; may be repeated
+                  pages, changed, unchanged, watched, flushes, cores; in growth, where --only does the
+                  same: writes, cold, mounted, restore, tail, bulk, takeover; in home: grep, cp, tar,
+                  rsync, pin, fetch, sync-down, copy-down, sync-up, copy-up, one, sample, git, numpy,
+                  photos, listing, log, compile, tags; may be repeated or separated by commas
+  --cutoff N      seconds after which home stops a contender, at least 3 times the limit (default 20)
   --names N       files in the folders of pages and publish (default 1000000), and of restore (300000)
   --disk SIZE     the disk of large (default --size)
   --drive SIZE    the files of large (default 20 times its disk)
@@ -46,7 +49,7 @@ larder-bench [all|webdav|upload|rest|mount|remote|tree|sync|send|memory|start|th
   --json          print JSON lines instead of the table
   --scratch DIR   folder for all data until the end (default below the system's temporary folder)
   --larder FILE   use this larder program instead of building one
-  --tools DIR     look for the peers' programs here first";
+  --tools DIR     look for the peers' programs here first (default target/bench-tools)";
 
 /// The parsed command line.
 pub struct Options {
@@ -64,6 +67,8 @@ pub struct Options {
     pub larder: PathBuf,
     /// The folder to search first for the other contenders' binaries.
     pub tools: PathBuf,
+    /// The time after which the `home` part stops a contender.
+    pub cutoff_seconds: u32,
     only: Vec<String>,
     work: Vec<String>,
     names: Option<usize>,
@@ -86,7 +91,8 @@ impl Options {
             json: false,
             scratch: std::env::temp_dir().join(format!("larder-bench-{}", std::process::id())),
             larder: PathBuf::new(),
-            tools: PathBuf::new(),
+            tools: root.join("target/bench-tools"),
+            cutoff_seconds: 20,
             only: Vec::new(),
             work: Vec::new(),
             names: None,
@@ -113,20 +119,26 @@ impl Options {
                     work if GROWTH_WORKLOADS.contains(&work.as_str()) => options.work.push(work),
                     contender => options.only.push(contender),
                 },
-                "--work" => options.work.push(value()?),
+                "--work" => options.work.extend(value()?.split(',').map(String::from)),
+                "--cutoff" => {
+                    options.cutoff_seconds =
+                        value()?.parse().map_err(|_| invalid("--cutoff needs a number"))?
+                }
                 "--json" => options.json = true,
                 "--scratch" => {
                     options.scratch = PathBuf::from(value()?).join(format!("bench-{}", std::process::id()))
                 }
-                "--larder" => options.larder = PathBuf::from(value()?),
-                "--tools" => options.tools = PathBuf::from(value()?),
+                "--larder" => options.larder = std::path::absolute(value()?)?,
+                "--tools" => options.tools = std::path::absolute(value()?)?,
                 _ => return Err(invalid(&format!("unknown argument {word}\n{USAGE}"))),
             }
         }
         if options.parts.is_empty() {
             return Err(invalid(USAGE));
         }
-        if options.larder.as_os_str().is_empty() && options.includes_contender("larder") {
+        // In `home`, Larder is also the server for rclone.
+        let needs_larder = options.includes_contender("larder") || options.parts.contains(&"home".into());
+        if options.larder.as_os_str().is_empty() && needs_larder {
             options.larder = build(&root)?;
         }
         Ok(options)

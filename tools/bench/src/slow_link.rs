@@ -2,11 +2,12 @@
 //! The proxy stands in for netem, which the benchmark machine's kernel lacks. Packet loss is left to the
 //! kernel, which drops packets between a device and the proxy.
 
-use std::collections::VecDeque;
 use std::io::{self, Read, Write};
+use std::mem::take;
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::mpsc::sync_channel;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use crate::machine::sleep;
@@ -25,6 +26,19 @@ const LOSS_PER_MILLE: u32 = 44;
 pub struct SlowLink {
     /// The port on which the link accepts connections.
     pub port: u16,
+    down: Arc<Direction>,
+    up: Arc<Direction>,
+}
+
+/// The traffic on a link, without TCP and IP headers.
+#[derive(Default)]
+pub struct Traffic {
+    /// The number of HTTP requests.
+    pub requests: u64,
+    /// Bytes from the server.
+    pub down_bytes: u64,
+    /// Bytes to the server.
+    pub up_bytes: u64,
 }
 
 /// Injects packet loss on a port, in both directions, for as long as this guard lives.
@@ -66,33 +80,54 @@ fn nft(script: &str) -> io::Result<()> {
 
 /// One direction of the link, shared by all connections.
 struct Direction {
-    one_way_delay: Duration,
+    rtt: Duration,
     bytes_per_s: Option<f64>,
+    state: Mutex<DirectionState>,
+}
+
+struct DirectionState {
     /// The time at which the link has transmitted all accepted bytes.
-    free_at: Mutex<Instant>,
+    free_at: Instant,
+    is_bypassed: bool,
+    bytes: u64,
+    requests: u64,
 }
 
 impl Direction {
-    /// Returns the time at which `bytes` sent at `at` arrive.
-    fn arrival(&self, at: Instant, bytes: usize) -> Instant {
-        let Some(rate) = self.bytes_per_s else { return at + self.one_way_delay };
-        let mut free_at = self.free_at.lock().unwrap_or_else(|e| e.into_inner());
-        *free_at = (*free_at).max(at) + Duration::from_secs_f64(bytes as f64 / rate);
-        *free_at + self.one_way_delay
+    fn new(rtt: Duration, bytes_per_s: Option<f64>) -> Arc<Direction> {
+        let state = DirectionState { free_at: Instant::now(), is_bypassed: false, bytes: 0, requests: 0 };
+        Arc::new(Direction { rtt, bytes_per_s, state: Mutex::new(state) })
+    }
+
+    fn state(&self) -> MutexGuard<'_, DirectionState> {
+        self.state.lock().unwrap_or_else(|e| e.into_inner())
+    }
+
+    /// Counts a packet that is sent at `at`, and returns the time at which it arrives.
+    fn send(&self, at: Instant, packet: &[u8]) -> Instant {
+        // No client pipelines its requests, so a request line is always at the start of a packet.
+        let first_line = packet.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        let mut state = self.state();
+        state.requests += u64::from(first_line.ends_with(b" HTTP/1.1\r"));
+        state.bytes += packet.len() as u64;
+        let seconds = self.bytes_per_s.map_or(0.0, |rate| packet.len() as f64 / rate);
+        if state.is_bypassed {
+            state.free_at = at;
+            return at;
+        }
+        state.free_at = state.free_at.max(at) + Duration::from_secs_f64(seconds);
+        state.free_at + self.rtt / 2
     }
 }
 
 impl SlowLink {
-    /// Starts a link to `port` with the round-trip time `rtt` and a limit of `bytes_per_s` in each direction.
-    /// The link runs until the process exits.
-    pub fn start(port: u16, rtt: Duration, bytes_per_s: Option<f64>) -> io::Result<SlowLink> {
+    /// Starts a link to `port` with the round-trip time `rtt`, and optional limits in bytes per second:
+    /// first from `port` (down), then to it (up). The link runs until the process exits.
+    pub fn start(port: u16, rtt: Duration, bytes_per_s: Option<[f64; 2]>) -> io::Result<SlowLink> {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
-        let listen_port = listener.local_addr()?.port();
-        let direction = || {
-            Arc::new(Direction { one_way_delay: rtt / 2, bytes_per_s, free_at: Mutex::new(Instant::now()) })
-        };
-        let up = direction();
-        let down = direction();
+        let down = Direction::new(rtt, bytes_per_s.map(|[down, _]| down));
+        let up = Direction::new(rtt, bytes_per_s.map(|[_, up]| up));
+        let link = SlowLink { port: listener.local_addr()?.port(), down: down.clone(), up: up.clone() };
         std::thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
                 let up = up.clone();
@@ -106,7 +141,25 @@ impl SlowLink {
                 });
             }
         });
-        Ok(SlowLink { port: listen_port })
+        Ok(link)
+    }
+
+    /// While the link is bypassed, it forwards data without delay. This shortens steps that are not timed.
+    pub fn set_bypassed(&self, is_bypassed: bool) {
+        self.down.state().is_bypassed = is_bypassed;
+        self.up.state().is_bypassed = is_bypassed;
+    }
+
+    /// Returns the time since the link last transmitted anything.
+    pub fn idle_time(&self) -> Duration {
+        self.down.state().free_at.max(self.up.state().free_at).elapsed()
+    }
+
+    /// Returns the traffic since the previous call.
+    pub fn take_traffic(&self) -> Traffic {
+        let down_bytes = take(&mut self.down.state().bytes);
+        let mut up = self.up.state();
+        Traffic { requests: take(&mut up.requests), down_bytes, up_bytes: take(&mut up.bytes) }
     }
 }
 
@@ -119,61 +172,45 @@ fn forward(from: &TcpStream, port: u16, up: &Arc<Direction>, down: &Arc<Directio
     Ok(())
 }
 
-/// Data in flight, with arrival times. An empty buffer marks the end of the stream.
-#[derive(Default)]
-struct Wire {
-    in_flight: Mutex<InFlight>,
-    changed: Condvar,
-}
-
-#[derive(Default)]
-struct InFlight {
-    queue: VecDeque<(Instant, Vec<u8>)>,
-    bytes: usize,
-}
-
 fn spawn_relay(mut from: TcpStream, mut to: TcpStream, direction: Arc<Direction>) {
-    let wire = Arc::new(Wire::default());
-    let receiver_wire = wire.clone();
+    // Packets in flight, with their arrival times. An empty packet marks the end of the stream.
+    let (wire, in_flight) = sync_channel(WINDOW_BYTES / READ_BYTES);
     std::thread::spawn(move || {
         loop {
             let mut packet = vec![0; READ_BYTES];
             let read = from.read(&mut packet).unwrap_or(0);
             packet.truncate(read);
-            let arrival = direction.arrival(Instant::now(), read);
-            let mut in_flight = wire.in_flight.lock().unwrap_or_else(|e| e.into_inner());
-            while in_flight.bytes > WINDOW_BYTES {
-                in_flight = wire.changed.wait(in_flight).unwrap_or_else(|e| e.into_inner());
-            }
-            in_flight.queue.push_back((arrival, packet));
-            in_flight.bytes += read;
-            drop(in_flight);
-            wire.changed.notify_all();
-            if read == 0 {
+            let arrival = direction.send(Instant::now(), &packet);
+            if wire.send((arrival, packet)).is_err() || read == 0 {
                 return;
             }
+            // Like a router, the link queues about one round trip's worth of data, in addition to the half
+            // that is under way. Otherwise, a large response would hold up all other connections.
+            sleep(arrival.saturating_duration_since(Instant::now() + direction.rtt * 3 / 2));
         }
     });
     std::thread::spawn(move || {
-        loop {
-            let mut in_flight = receiver_wire.in_flight.lock().unwrap_or_else(|e| e.into_inner());
-            let (arrival, packet) = loop {
-                match in_flight.queue.pop_front() {
-                    Some(packet) => break packet,
-                    None => {
-                        in_flight = receiver_wire.changed.wait(in_flight).unwrap_or_else(|e| e.into_inner())
-                    }
-                }
-            };
-            in_flight.bytes -= packet.len();
-            drop(in_flight);
-            receiver_wire.changed.notify_all();
+        for (arrival, packet) in in_flight {
             sleep(arrival.saturating_duration_since(Instant::now()));
-            if packet.is_empty() || to.write_all(&packet).is_err() {
-                let _ = to.shutdown(Shutdown::Both);
-                // Further data is discarded. The reader thread exits when its peer closes the connection.
-                return;
+            if to.write_all(&packet).is_err() {
+                break;
             }
         }
+        let _ = to.shutdown(Shutdown::Both);
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn packets_share_the_bandwidth_and_are_counted() {
+        let up = Direction::new(Duration::from_secs(2), Some(16.0));
+        let now = Instant::now();
+        assert_eq!(up.send(now, b"PUT / HTTP/1.1\r\n") - now, Duration::from_secs(2));
+        assert_eq!(up.send(now, &[0; 32]) - now, Duration::from_secs(4));
+        let state = up.state();
+        assert_eq!((state.requests, state.bytes), (1, 48));
+    }
 }

@@ -10,6 +10,9 @@ use std::fmt::Write;
 pub struct Table {
     values: Vec<(&'static str, &'static str, Vec<f64>)>,
     notes: Vec<String>,
+    /// Results with their own columns, as Markdown and as JSON lines.
+    custom_markdown: String,
+    custom_json: String,
 }
 
 impl Table {
@@ -20,6 +23,13 @@ impl Table {
             Some((_, _, values)) => values.push(value),
             None => self.values.push((id, contender, vec![value])),
         }
+    }
+
+    /// Adds results that have their own columns, in both output formats.
+    pub fn append(&mut self, markdown: &str, json: &str) {
+        eprint!("{markdown}");
+        self.custom_markdown += markdown;
+        self.custom_json += json;
     }
 
     /// Adds a note below the table, unless it is there already.
@@ -48,6 +58,7 @@ impl Table {
             }
             let _ = writeln!(text, "{}", self.format_row(row, &peers, header.len()));
         }
+        text += &self.custom_markdown;
         for note in &self.notes {
             let _ = write!(text, "\n- {note}");
         }
@@ -83,7 +94,7 @@ impl Table {
                 median(values)
             );
         }
-        text
+        text + &self.custom_json
     }
 
     fn get(&self, id: &str, contender: &str) -> Option<&[f64]> {

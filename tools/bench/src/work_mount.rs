@@ -1,5 +1,7 @@
 //! Benchmarks mounts with plain system calls. In each round, the contenders take turns.
 
+mod cores;
+
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
@@ -43,6 +45,12 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
                 table.note(format!("{}: a round stopped early: {error}", mounted.name));
             }
             mounted.disarm_watchdog();
+        }
+    }
+    drop(mounts);
+    if options.includes_workload("cores") && options.includes_contender("larder") {
+        for _ in 0..options.rounds {
+            cores::run(options, table)?;
         }
     }
     Ok(())

@@ -167,7 +167,7 @@ fn slow_link(options: &Options, server: &Server, table: &mut Table, round: usize
     let distant_name = format!("far-{round}");
     put(server, &format!("/{name}"), SLOW_LINK_READ_BYTES)?;
     put(server, &format!("/{distant_name}"), options.size_bytes)?;
-    let link = SlowLink::start(server.port, RTT, Some(SLOW_LINK_BYTES_PER_S))?;
+    let link = SlowLink::start(server.port, RTT, Some([SLOW_LINK_BYTES_PER_S; 2]))?;
     let device = Device::start(options, &format!("device-line-{round}"), link.port)?;
     device.mounted.arm_watchdog(WORK_TIMEOUT);
     let loss = PacketLoss::start(link.port);

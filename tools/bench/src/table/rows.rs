@@ -35,7 +35,7 @@ pub struct Row {
 impl Row {
     /// Returns true if lower values are better.
     pub fn lower_is_better(&self) -> bool {
-        matches!(self.unit, "ms" | "s" | "MiB" | "%" | "RTT" | "s/GiB")
+        matches!(self.unit, "ms" | "s" | "MiB" | "%" | "RTT" | "s/GiB" | "ms/s" | "flushes")
     }
 }
 
@@ -45,6 +45,7 @@ const fn row(id: &'static str, workload: &'static str, unit: &'static str, goals
 
 const MOUNTS: [Goal; 2] = [Goal::Peer("rclone mount", 5.0), Goal::Peer("davfs2", 5.0)];
 const MOUNTS_AND_EXT4: [Goal; 3] = [MOUNTS[0], MOUNTS[1], Goal::Peer("ext4", 0.3)];
+const ONE_CORE: [Goal; 1] = [Goal::Peer("one core", 0.6)];
 
 /// All rows, in the order of the report.
 pub const ROWS: &[Row] = &[
@@ -122,6 +123,12 @@ pub const ROWS: &[Row] = &[
     row("sync_rss", "peak RSS of that sync", "MiB", &[Goal::AtMost(200.0)]),
     row("sync_there", "`larder sync --watch`: a change reaches the server, p99", "s", &[Goal::AtMost(2.0)]),
     row("sync_back", "the same change reaches another device, p99", "s", &[Goal::AtMost(4.0)]),
+    row(
+        "copy_flushes",
+        "`larder copy` of 1,000 files of 4 KiB, on the server",
+        "flushes",
+        &[Goal::AtMost(30.0)],
+    ),
     row("seq_write", "sequential write of 1 GiB with fsync", "MiB/s", &[Goal::Peer("ext4", 0.7)]),
     row("seq_read_warm", "read back warm", "MiB/s", &[Goal::Peer("ext4", 0.9)]),
     row("seq_read_cold", "read back cold", "MiB/s", &[Goal::Peer("ext4", 0.7)]),
@@ -136,6 +143,13 @@ pub const ROWS: &[Row] = &[
     row("random_read_cold", "random 4 KiB reads in 1 GiB, cold", "ops/s", &[]),
     row("random_write", "random 4 KiB writes in 1 GiB, buffered", "ops/s", &[Goal::Peer("ext4", 0.15)]),
     row("random_write_fsync", "the same, with the fsync at the end", "ops/s", &[Goal::Peer("ext4", 0.15)]),
+    row("quiet_create", "quiet machine: create 5,000 files of 4 KiB", "files/s", &ONE_CORE),
+    row("quiet_stat", "stat them", "files/s", &ONE_CORE),
+    row("quiet_read", "open, read and close them", "files/s", &ONE_CORE),
+    row("busy_create", "all cores busy: create 5,000 files of 4 KiB", "files/s", &[]),
+    row("busy_stat", "stat them", "files/s", &[]),
+    row("busy_read", "open, read and close them", "files/s", &[]),
+    row("idle_cpu", "CPU time of an idle mount", "ms/s", &[]),
     row("tree_copy", "`cp -a` of 20,000 small files into a local mount", "s", &[Goal::Time("ext4", 5.0)]),
     row("tree_search", "`grep -r` in them", "s", &[Goal::Time("ext4", 7.0)]),
     row("tree_remove", "`rm -rf` of them", "s", &[Goal::Time("ext4", 3.0)]),
@@ -225,6 +239,12 @@ pub const ROWS: &[Row] = &[
     row("tail_small", "with `--cluster`: the same", "files/s", &[Goal::Peer("without a backup", 0.35)]),
     row("tail_put", "with `--cluster`: PUT 1 GiB", "MiB/s", &[]),
     row("tail_p99", "p99 of a PUT of 4 KiB meanwhile", "ms", &[Goal::AtMost(300.0)]),
+    row(
+        "tail_bulk",
+        "with `--cluster`: PUT 512 MiB alone",
+        "MiB/s",
+        &[Goal::Peer("without PostgreSQL", 0.7)],
+    ),
     row("hand_over", "longest writer stall when the primary is stopped", "s", &[Goal::AtMost(3.0)]),
     row("take_over", "the same after kill -9", "s", &[Goal::AtMost(15.0)]),
     row("cold_byte", "first byte of an offloaded file", "ms", &[]),

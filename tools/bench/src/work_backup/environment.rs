@@ -8,7 +8,7 @@ use std::process::Command;
 
 use larder_testkit::bucket::Bucket;
 
-use crate::contender::{PASSWORD, Process, Server, ServerKind, find_executable};
+use crate::contender::{PASSWORD, Process, Server, ServerKind, find_executable, output};
 use crate::machine::{detach_mounts, free_port};
 use crate::mounting::Mounted;
 use crate::options::Options;
@@ -114,15 +114,4 @@ impl Drop for Environment<'_> {
         // Any leftovers are removed at the end of the run.
         let _ = fs::remove_dir_all(&self.folder);
     }
-}
-
-/// Runs a command and returns its stdout.
-pub fn output(command: &mut Command) -> io::Result<String> {
-    let result = command.output()?;
-    let printed = String::from_utf8_lossy(&result.stdout).trim().to_owned();
-    if result.status.success() {
-        return Ok(printed);
-    }
-    let args: Vec<_> = command.get_args().collect();
-    Err(io::Error::other(format!("{args:?}: {printed} {}", String::from_utf8_lossy(&result.stderr).trim())))
 }

@@ -3,16 +3,17 @@
 
 use std::fs;
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use larder_testkit::postgres::{Machine, Postgres};
 
 use super::environment::Environment;
-use super::{BASELINE, longest, put_small, run_with_probe, small_files, upload};
+use super::{BASELINE, longest, put_small, rate, run_with_probe, small_files, upload};
 use crate::contender::Server;
 use crate::http::Connection;
-use crate::machine::{sleep, wait_until};
+use crate::machine::{fresh_bytes, sleep, wait_until};
 use crate::table::{Table, p99};
+use crate::work_webdav::verify_download;
 
 /// Timeout for a standby to start or to take over.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -54,6 +55,33 @@ pub fn writes(env: &Environment, table: &mut Table) -> io::Result<()> {
         table.record("tail_p99", name, p99(&commits));
     }
     ours.process.kill();
+    Ok(())
+}
+
+/// Compares a large upload with the time that it takes to reach the bucket without a database. In both cases,
+/// the file would then survive the loss of the server.
+pub fn large_upload(env: &Environment, table: &mut Table) -> io::Result<()> {
+    let (_databases, flags) = start_databases(env)?;
+    let mut backup_flags = env.backup_flags();
+    backup_flags[1] = env.bucket.url("other");
+    let mut servers = Vec::new();
+    for (name, flags) in [("larder", flags), ("without PostgreSQL", backup_flags)] {
+        servers.push((name, env.start(name, &flags)?));
+    }
+    let length = env.options.size_bytes / 2;
+    for _ in 0..env.options.rounds {
+        for (name, server) in &servers {
+            let bytes = fresh_bytes(length);
+            env.options.prepare_machine()?;
+            let started = Instant::now();
+            Connection::connect(server)?.put("/large", &bytes)?.success("PUT")?;
+            let acknowledged = rate(length, started);
+            env.run(name, "backup run")?;
+            let in_bucket = rate(length, started);
+            verify_download(server, "/large", &bytes)?;
+            table.record("tail_bulk", name, if *name == "larder" { acknowledged } else { in_bucket });
+        }
+    }
     Ok(())
 }
 

@@ -6,9 +6,9 @@ use std::io;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use super::environment::{Environment, output};
+use super::environment::Environment;
 use super::{longest, rate, timed_ms};
-use crate::contender::Server;
+use crate::contender::{Server, output};
 use crate::http::{Body, Connection};
 use crate::machine::{MIB, fill, sleep};
 use crate::options::Options;

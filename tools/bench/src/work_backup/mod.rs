@@ -31,12 +31,13 @@ type Workload = fn(&Environment, &mut Table) -> io::Result<()>;
 
 /// Runs the `growth` benchmarks. Each workload gets a new bucket.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
-    let workloads: [(&str, Workload); 6] = [
+    let workloads: [(&str, Workload); 7] = [
         ("writes", writes),
         ("cold", offload::reads),
         ("mounted", offload::mounted_writes),
         ("restore", restore),
         ("tail", failover::writes),
+        ("bulk", failover::large_upload),
         ("takeover", failover::failovers),
     ];
     for (name, work) in workloads.into_iter().filter(|(name, _)| options.includes_workload(name)) {

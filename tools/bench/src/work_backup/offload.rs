@@ -9,9 +9,9 @@ use larder_backends::s3::{S3, S3Credentials};
 use larder_store::log::backup::ObjectStore;
 use larder_testkit::bucket::Bucket;
 
-use super::environment::{Environment, output};
+use super::environment::Environment;
 use super::{SMALL_WRITES_DURATION, longest, rate, run_with_probe, timed_ms, upload};
-use crate::contender::Server;
+use crate::contender::{Server, output};
 use crate::http::Connection;
 use crate::machine::{MIB, fresh_bytes, fresh_seed};
 use crate::table::{Table, median};

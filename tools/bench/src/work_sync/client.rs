@@ -27,7 +27,7 @@ pub struct Client {
     executable: PathBuf,
     port: u16,
     /// A logged-in Larder device. The other clients use only its folder.
-    device: LoggedInDevice,
+    pub device: LoggedInDevice,
 }
 
 /// The result of one sync run.

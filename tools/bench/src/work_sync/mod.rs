@@ -7,15 +7,16 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::contender::{Server, ServerKind};
+use crate::contender::{Process, Server, ServerKind, output};
 use crate::http::{Body, Connection};
 use crate::machine::{MIB, fill, fresh_bytes, fresh_seed, wait_until};
 use crate::options::Options;
 use crate::table::{Table, p99};
 use crate::work_upload::field;
-use crate::work_webdav::{SMALL_BYTES, start};
+use crate::work_webdav::{SMALL_BYTES, start, verify_download};
 use client::Client;
 
 /// Small files in the tree.
@@ -23,6 +24,10 @@ const FILES: usize = 20_000;
 /// Number and size of the files in the unchanged tree.
 const UNCHANGED_FILES: usize = 100_000;
 const UNCHANGED_FILE_BYTES: usize = 16;
+/// Files that `larder copy` uploads. The target is a count, so this does not shrink with `--size`.
+const COPIED_FILES: usize = 1000;
+/// Timeout for strace to attach to the server.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Files in each folder.
 const FOLDER_FILES: usize = 100;
 /// Number of files edited and renamed on each side.
@@ -37,10 +42,11 @@ type Workload = fn(&Options, &Server, &Client, &mut Table) -> io::Result<()>;
 
 /// Runs the `sync` benchmarks.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
-    let workloads: [(&str, Workload, &[&'static str]); 3] = [
+    let workloads: [(&str, Workload, &[&'static str]); 4] = [
         ("changed", changed, &["larder", "rclone bisync", "nextcloudcmd"]),
         ("unchanged", unchanged, &["larder", "rclone bisync"]),
         ("watched", watched, &["larder"]),
+        ("flushes", flushes, &["larder"]),
     ];
     for round in 0..options.rounds {
         for (name, work, contenders) in
@@ -144,6 +150,26 @@ fn unchanged(options: &Options, _: &Server, client: &Client, table: &mut Table) 
     if client.name == "larder" {
         table.record("sync_rss", client.name, sync_run.peak_mib);
     }
+    Ok(())
+}
+
+/// Counts the server's flushes during a `larder copy` of small files. This uses strace, because the server's
+/// metrics count only the flushes of its log.
+fn flushes(options: &Options, server: &Server, client: &Client, table: &mut Table) -> io::Result<()> {
+    make_files(&client.folder, COPIED_FILES, SMALL_BYTES)?;
+    let log = client.device.dir.join("strace");
+    let mut strace = Command::new("strace");
+    strace.args(["-f", "-e", "trace=fsync,fdatasync", "-p", &server.process.id().to_string()]);
+    let strace = Process::start(strace, &log)?;
+    if !wait_until(ATTACH_TIMEOUT, || fs::read_to_string(&log).is_ok_and(|text| text.contains("attached"))) {
+        return Err(io::Error::other("strace did not attach to the server"));
+    }
+    output(client.device.command(options).arg("copy").arg(&client.folder).arg("home"))?;
+    drop(strace);
+    for path in (0..COPIED_FILES).map(path) {
+        verify_download(server, &format!("/tree/{path}"), &fs::read(client.folder.join(&path))?)?;
+    }
+    table.record("copy_flushes", "larder", fs::read_to_string(log)?.matches("sync(").count() as f64);
     Ok(())
 }
 

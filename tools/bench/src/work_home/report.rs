@@ -1,0 +1,134 @@
+//! Formats the results, with one line for each workload and contender.
+
+use super::workloads::{Target, Workload};
+use crate::slow_link::Traffic;
+use crate::table::Table;
+
+/// The head of the Markdown table.
+pub const HEADER: &str = "
+| work | contender | s | × limit | requests | MB down | MB up | MB cached | target | met |
+|---|---|---:|---:|---:|---:|---:|---:|---|---|
+";
+const CUTOFF_NOTE: &str = "home: ≈ and > mark runs that were cut off. ≈ is extrapolated from the files that \
+    were done, and > is the figure at the cutoff.";
+/// The share of a workload that has to be done for an extrapolation.
+const MIN_PROGRESS: f64 = 0.02;
+
+/// The figures that a workload's results are compared with.
+pub struct Bounds {
+    /// The uncompressed bytes that the workload needs.
+    pub needed_bytes: u64,
+    /// One round trip, plus the time that the needed bytes take on the link.
+    pub limit_seconds: f64,
+    /// The size of the data set's chunks on the server.
+    pub stored_bytes: u64,
+}
+
+/// The result of one contender.
+#[derive(Default)]
+pub struct Outcome {
+    /// The time until the workload finished or was cut off.
+    pub seconds: f64,
+    /// If the workload was cut off, the share that is known to be done.
+    pub cut_off_at: Option<f64>,
+    /// The traffic, including any read-ahead after the workload finished.
+    pub traffic: Traffic,
+    /// The uncompressed content in the cache of a Larder mount.
+    pub cached_bytes: Option<u64>,
+}
+
+/// Adds the results of a workload to `table`.
+pub fn add(table: &mut Table, work: &Workload, bounds: &Bounds, outcomes: &[(&str, Outcome)]) {
+    let Bounds { needed_bytes, limit_seconds, .. } = *bounds;
+    let rclone = outcomes.iter().find(|(name, _)| *name == "rclone mount").map(|(_, outcome)| outcome);
+    let mut label =
+        format!("{} ({:.3} MB, limit {limit_seconds:.2} s)", work.label, needed_bytes as f64 / 1e6);
+    for (name, outcome) in outcomes {
+        let (mark, figures, scale) = match outcome.cut_off_at {
+            None => ("", "measured", 1.0),
+            Some(share) if share >= MIN_PROGRESS => ("≈ ", "extrapolated", 1.0 / share),
+            Some(_) => ("> ", "lower bounds", 1.0),
+        };
+        let seconds = outcome.seconds * scale;
+        let Traffic { requests, down_bytes, up_bytes } = outcome.traffic;
+        let [requests, down, up] = [requests, down_bytes, up_bytes].map(|n| (n as f64 * scale) as u64);
+        let megabytes = |bytes: u64| format!("{mark}{:.3}", bytes as f64 / 1e6);
+        // Only HTTP requests are counted.
+        let requests = (*name != "sshfs").then_some(requests);
+        let (target, is_met) =
+            judge(if *name == "larder" { work.target } else { Target::None }, bounds, outcome, rclone);
+        let cells = [
+            std::mem::take(&mut label),
+            name.to_string(),
+            format!("{mark}{seconds:.2}"),
+            format!("{mark}{:.2}", seconds / limit_seconds),
+            requests.map_or("–".into(), |n| format!("{mark}{n}")),
+            megabytes(down),
+            megabytes(up),
+            outcome.cached_bytes.map_or("–".into(), megabytes),
+            target,
+            is_met.map_or("", |is_met| if is_met && mark.is_empty() { "yes" } else { "**no**" }).into(),
+        ];
+        let [requests, cached] =
+            [requests, outcome.cached_bytes].map(|n| n.map_or("null".into(), |n| n.to_string()));
+        let json = format!(
+            "{{\"row\":\"home_{}\",\"contender\":{name:?},\"figures\":{figures:?},\"seconds\":{seconds},\
+             \"limit_seconds\":{limit_seconds},\"requests\":{requests},\"down_bytes\":{down},\
+             \"up_bytes\":{up},\"needed_bytes\":{needed_bytes},\"cached_bytes\":{cached}}}\n",
+            work.name
+        );
+        table.append(&format!("| {} |\n", cells.join(" | ")), &json);
+        if outcome.cut_off_at.is_some() {
+            table.note(CUTOFF_NOTE.into());
+        }
+    }
+}
+
+/// Describes the target, and returns whether Larder's figures meet it, if that is known.
+fn judge(
+    target: Target,
+    bounds: &Bounds,
+    ours: &Outcome,
+    rclone: Option<&Outcome>,
+) -> (String, Option<bool>) {
+    match target {
+        Target::None => (String::new(), None),
+        Target::Limit(max) => (format!("≤ {max} × limit"), Some(ours.seconds <= max * bounds.limit_seconds)),
+        Target::Rclone(min) => (
+            format!("≥ {min} × as fast as rclone"),
+            rclone.map(|rclone| rclone.seconds >= min * ours.seconds),
+        ),
+        Target::Requests(max) => (format!("≤ {max} requests"), Some(ours.traffic.requests <= max)),
+        Target::Needed(max) => (
+            format!("cached ≤ {max} × needed"),
+            ours.cached_bytes.map(|bytes| bytes as f64 <= max * bounds.needed_bytes as f64),
+        ),
+        Target::Stored(max) => (
+            format!("down ≤ {max} × the stored {:.3} MB", bounds.stored_bytes as f64 / 1e6),
+            Some(ours.traffic.down_bytes as f64 <= max * bounds.stored_bytes as f64),
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::workloads::ALL;
+    use super::*;
+
+    #[test]
+    fn a_run_that_was_cut_off_is_marked_and_misses_its_target() {
+        let grep = &ALL[0].1[0];
+        let bounds = Bounds { needed_bytes: 0, limit_seconds: 2.0, stored_bytes: 0 };
+        for (cut_off_at, time, verdict) in [
+            (None, "| 3.00 | 1.50 |", "| yes |"),
+            (Some(0.25), "| ≈ 12.00 | ≈ 6.00 |", "| **no** |"),
+            (Some(0.0), "| > 3.00 | > 1.50 |", "| **no** |"),
+        ] {
+            let mut table = Table::default();
+            let outcome = Outcome { seconds: 3.0, cut_off_at, ..Outcome::default() };
+            add(&mut table, grep, &bounds, &[("larder", outcome)]);
+            let text = table.markdown();
+            assert!(text.contains(time) && text.contains(verdict), "{text}");
+        }
+    }
+}
