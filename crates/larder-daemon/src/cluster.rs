@@ -179,10 +179,16 @@ async fn run_as_primary(
     // Back up as much as possible now. Whatever is left has to be read from the database and backed up by the
     // next primary before it can serve requests, and is lost if the database has been lost. This is safe
     // without the lease, because a newer primary's epoch marker stops the upload.
-    let _ = timeout(FINAL_BACKUP_TIMEOUT, spawn_blocking(move || store.backup().map(LogBackup::flush))).await;
-    if matches!(exit_reason, ExitReason::Signal)
-        && let Ok(Err(error)) = timeout(CLOSE_TIMEOUT, daemon.shut_down()).await
-    {
+    let is_primary = matches!(exit_reason, ExitReason::Signal);
+    let handler = daemon.handler.clone();
+    let back_up = move || {
+        if is_primary {
+            handler.opened().store_deferred_records();
+        }
+        store.backup().map(LogBackup::flush)
+    };
+    let _ = timeout(FINAL_BACKUP_TIMEOUT, spawn_blocking(back_up)).await;
+    if is_primary && let Ok(Err(error)) = timeout(CLOSE_TIMEOUT, daemon.shut_down()).await {
         tracing::warn!(%error, "failed to close the store");
     }
     Ok(exit_reason)

@@ -12,7 +12,6 @@ use larder_drive::maintenance::GcReport;
 use larder_server::counters::HttpCounters;
 use larder_services::ServerTask;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -21,7 +20,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 const FIRST_GC_DELAY: Duration = Duration::from_secs(3600);
 /// Interval between garbage collections.
 const GC_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// The daily garbage collection waits until clients upload less than [`QUIET_UPLOAD_BYTES`] in this period.
+/// The daily garbage collection waits until the log grows by less than [`QUIET_UPLOAD_BYTES`] in this period.
 const QUIET_PERIOD: Duration = Duration::from_secs(600);
 /// About 0.5 Mbit/s over a [`QUIET_PERIOD`].
 const QUIET_UPLOAD_BYTES: u64 = 32 << 20;
@@ -60,7 +59,7 @@ pub fn start(handler: &Arc<RequestHandler>, counters: Option<&Arc<HttpCounters>>
     if handler.opened().is_point_in_time_view() {
         return tasks;
     }
-    tasks.push(tokio::spawn(collect_daily(handler.clone(), counters.cloned())));
+    tasks.push(tokio::spawn(collect_daily(handler.clone(), counters.is_some())));
     tasks.push(tokio::spawn(collect_when_disk_full(handler.clone())));
     tasks.push(tokio::spawn(retry_unsaved(handler.clone())));
     tasks.push(tokio::spawn(reports::run(handler.clone())));
@@ -74,29 +73,31 @@ pub fn start(handler: &Arc<RequestHandler>, counters: Option<&Arc<HttpCounters>>
 }
 
 /// Purges old history and collects garbage once a day, unless an admin has set up a schedule for that.
-async fn collect_daily(handler: Arc<RequestHandler>, counters: Option<Arc<HttpCounters>>) {
+/// Deferred records are stored at the same time, so that an idle disk wakes only once.
+async fn collect_daily(handler: Arc<RequestHandler>, is_server: bool) {
     let mut ticks = tokio::time::interval_at(Instant::now() + FIRST_GC_DELAY, GC_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
         ticks.tick().await;
-        if let Some(counters) = &counters {
-            wait_for_uploads(QUIET_PERIOD, || counters.received_bytes.load(Ordering::Relaxed)).await;
-            if scheduler::is_scheduled(&handler, ServerTask::GarbageCollection).await {
-                continue;
-            }
+        if is_server {
+            wait_for_uploads(QUIET_PERIOD, || handler.opened().store.log_bytes().unwrap_or(0)).await;
         }
-        collect_garbage(handler.clone()).await;
+        let task_handler = handler.clone();
+        let _ = tokio::task::spawn_blocking(move || task_handler.opened().store_deferred_records()).await;
+        if !is_server || !scheduler::is_scheduled(&handler, ServerTask::GarbageCollection).await {
+            collect_garbage(handler.clone()).await;
+        }
     }
 }
 
 /// Waits for a `period` without large uploads. A device commits a file only after its last chunk, so a
 /// garbage collection during the upload would delete the earlier chunks.
-async fn wait_for_uploads(period: Duration, mut received_bytes: impl FnMut() -> u64) {
-    let mut before = received_bytes();
+async fn wait_for_uploads(period: Duration, mut log_bytes: impl FnMut() -> u64) {
+    let mut before = log_bytes();
     for _ in 0..MAX_BUSY_PERIODS {
         tokio::time::sleep(period).await;
-        let after = received_bytes();
-        if after - before < QUIET_UPLOAD_BYTES {
+        let after = log_bytes();
+        if after.saturating_sub(before) < QUIET_UPLOAD_BYTES {
             return;
         }
         before = after;
@@ -125,7 +126,7 @@ async fn sweep_hourly(handler: Arc<RequestHandler>) {
         let sweep = |opened: &OpenDrive| {
             // Record the current time, because the clock may have been set from the network since boot. After
             // a restart, that time is only trusted if it was recorded.
-            let recorded = opened.drive.retention().record_time();
+            let recorded = opened.drive.retention().record_time_if_needed();
             opened.services()?.sweep().and(recorded).map(|()| false)
         };
         sweep_batch(&handler, sweep).await;
@@ -254,6 +255,7 @@ async fn checkpoint_periodically(handler: Arc<RequestHandler>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::sync::atomic::Ordering;
 
     #[test]
     fn traffic_is_heavy_only_during_transfers() {
@@ -272,11 +274,11 @@ mod tests {
     async fn garbage_collection_waits_for_uploads_but_not_forever() {
         for (busy_periods, expected_periods) in [(0, 1), (5, 6), (u64::MAX, MAX_BUSY_PERIODS)] {
             let mut samples = 0;
-            let received_bytes = || {
+            let log_bytes = || {
                 samples += 1;
                 busy_periods.min(samples - 1) * QUIET_UPLOAD_BYTES
             };
-            wait_for_uploads(Duration::ZERO, received_bytes).await;
+            wait_for_uploads(Duration::ZERO, log_bytes).await;
             assert_eq!(samples - 1, expected_periods);
         }
     }

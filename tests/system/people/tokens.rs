@@ -40,6 +40,23 @@ fn status(client: &mut Client, method: &str, path: &str) -> u16 {
 }
 
 #[test]
+fn last_use_is_stored_at_shutdown() {
+    let env = TestEnv::new();
+    let mut server = env.start();
+    let created = create(&env, &["phone"]);
+    // Only the first use is stored immediately.
+    for name in ["first-client", "second-client"] {
+        let is_listed = || env.json(&["access", "list"], 60).to_string().contains(name);
+        let [_, mut client] = clients(&server, &created);
+        client.ok("PROPFIND", "/dav/home/", &[("Depth", "0"), ("User-Agent", name)], b"");
+        assert!(eventually(is_listed));
+        assert!(server.stop().success());
+        server = env.start();
+        assert!(is_listed(), "{name}");
+    }
+}
+
+#[test]
 fn read_only_app_password_cannot_write() {
     let env = TestEnv::new();
     let server = env.start();

@@ -24,8 +24,9 @@ const PEERS_FILE: &str = "peers.json";
 /// How long a list stays valid without the server, in seconds. A device that loses access in the meantime can
 /// keep fetching for this long.
 const LIST_TTL_S: i64 = 7 * 24 * 3600;
-/// How often the timestamp of an unchanged list is saved, in seconds.
-const SAVE_INTERVAL_S: i64 = 3600;
+/// How often the timestamp of an unchanged list is saved, in seconds. Each save wakes an idle disk. After a
+/// restart without the server, the list expires up to this much earlier.
+const SAVE_INTERVAL_S: i64 = 24 * 3600;
 /// How long to wait for a peer list that may still be on its way. The server notifies two peers at the same
 /// time, so one can contact the other before the other's list has arrived.
 const LIST_WAIT: Duration = Duration::from_secs(1);
@@ -51,6 +52,8 @@ struct PeerList {
     limits: WireLimits,
     /// When the server last confirmed the list.
     confirmed_at: Timestamp,
+    /// The value of `confirmed_at` in [`PEERS_FILE`].
+    saved_at: Timestamp,
     listener: Option<WireListener>,
     /// The port that this device listens on or last listened on, or 0 if it never has.
     port: u16,
@@ -125,6 +128,7 @@ impl Peers {
             self.replace(server, WirePeers { peers: saved.peers, limits: saved.limits });
             let mut list = self.list.lock();
             list.confirmed_at = Timestamp::new(saved.vouched_at, 0);
+            list.saved_at = list.confirmed_at;
             list.port = saved.port;
         }
         self.storage.get_or_init(|| (Mutex::new(Disk::new(data_dir.to_owned(), None)), clock));
@@ -241,10 +245,12 @@ impl Peers {
     /// periodically otherwise.
     pub(crate) fn confirm(&self, has_changed: bool) {
         let mut list = self.list.lock();
-        let is_save_due = list.is_connected && self.age_s(&list) >= SAVE_INTERVAL_S;
-        if let Some((_, clock)) = self.storage.get().filter(|_| has_changed || is_save_due) {
+        if let Some((_, clock)) = self.storage.get().filter(|_| has_changed || list.is_connected) {
             list.confirmed_at = clock.now();
         }
+        // An empty list grants nothing, so its age does not matter.
+        let is_save_due = !list.entries.is_empty()
+            && (list.confirmed_at.secs() - list.saved_at.secs()).abs() >= SAVE_INTERVAL_S;
         drop(list);
         self.updates.send_replace(());
         if has_changed || is_save_due {
@@ -290,7 +296,8 @@ impl Peers {
     fn save(&self) {
         let Some((folder, _)) = self.storage.get() else { return };
         let folder = folder.lock();
-        let list = self.list.lock();
+        let mut list = self.list.lock();
+        list.saved_at = list.confirmed_at;
         let saved = SavedPeers {
             vouched_at: list.confirmed_at.secs(),
             port: list.port,
@@ -322,5 +329,36 @@ fn peer_status(entry: &Peer) -> PeerStatus {
         rounds: entry.stats.rounds.load(Ordering::Relaxed),
         sent_bytes: entry.stats.sent_bytes.load(Ordering::Relaxed),
         error: entry.unused_reason().map(str::to_owned),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::Credentials;
+    use larder_core::HOUR_NS;
+
+    #[test]
+    fn unchanged_list_is_saved_at_most_once_a_day() {
+        let server = ApiClient::new("http://127.0.0.1:1", &Credentials::Browser, Vec::new())
+            .expect("the URL is valid");
+        for (list, expected_hours) in [("[]", vec![]), (r#"[{"device": "d"}]"#, vec![0, 24, 48])] {
+            let data = tempfile::tempdir().expect("the folder is created");
+            let clock = Clock::manual(Timestamp(0));
+            let peers = Peers::new();
+            peers.persist_in(&server, data.path(), clock.clone());
+            let list = serde_json::from_str(list).expect("the list is valid");
+            peers.update(&server, WirePeers { peers: list, ..WirePeers::default() });
+            let mut saved_hours = Vec::new();
+            for hour in 0..50 {
+                peers.confirm(false);
+                assert_eq!(peers.age_s(&peers.list.lock()), 0);
+                if std::fs::remove_file(data.path().join(PEERS_FILE)).is_ok() {
+                    saved_hours.push(hour);
+                }
+                clock.advance(HOUR_NS);
+            }
+            assert_eq!(saved_hours, expected_hours);
+        }
     }
 }

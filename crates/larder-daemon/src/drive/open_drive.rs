@@ -248,6 +248,16 @@ impl OpenDrive {
         Ok(services.insert(Services::open(deps, settings)?).clone())
     }
 
+    /// Stores the records that a server keeps in memory to let an idle disk sleep: known time, and the last
+    /// uses of tokens and sessions. Failures are only logged.
+    pub fn store_deferred_records(&self) {
+        let Some(services) = self.services.lock().clone() else { return };
+        services.callers().store_uses();
+        if let Err(error) = self.drive.retention().record_time() {
+            tracing::debug!(%error, "failed to record the time");
+        }
+    }
+
     /// Purges expired history from all projects, and then collects garbage with
     /// [`Maintenance::collect_garbage`]. Also deletes the thumbnails of purged and replaced content.
     pub fn collect_garbage(&self, accept_clock: bool, progress: &dyn Fn(TaskProgress)) -> Result<GcReport> {
@@ -468,6 +478,7 @@ impl OpenDrive {
     pub fn close(&self) -> Result<()> {
         self.cancel_waits();
         self.space_meter.stop();
+        self.store_deferred_records();
         let backup_sender = self.backup_sender.lock().take();
         // Skip the final backup in a cluster: the next primary reads the rest from the WAL tail, and must not
         // be kept waiting.

@@ -168,6 +168,13 @@ impl Retention {
         self.known_time.store_if_stale()
     }
 
+    /// Like [`Retention::record_time`], for hourly calls while the drive is open. Writes only after the clock
+    /// was corrected, or if the record is old compared with the retention period, so an idle disk can sleep.
+    pub fn record_time_if_needed(&self) -> Result<()> {
+        self.check_clock();
+        self.known_time.store_if_needed()
+    }
+
     fn check_clock(&self) -> (Timestamp, Option<Duration>) {
         self.known_time.compare(self.history_ns())
     }

@@ -4,7 +4,7 @@
 //! See `docs/decisions/0061-history-expires-by-uptime.md`.
 
 use crate::{Clock, DriveDeps};
-use larder_core::{DAY_NS, HOUR_NS, Result, Timestamp};
+use larder_core::{DAY_NS, HOUR_NS, MINUTE_NS, Result, Timestamp};
 use larder_policy::known_time::{KnownTime, max_jump_ns};
 use larder_store::catalog::RawTable;
 use larder_store::catalog::record_keys::settings::{KNOWN_TIME, KNOWN_UPTIME};
@@ -15,6 +15,11 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 const NEVER: Timestamp = Timestamp(i64::MIN);
+/// After a power failure, the time since the last record counts as a clock jump. It may use up the jump limit
+/// divided by this, which is 45 hours by default, so that the record of the daily purge is enough.
+const UNRECORDED_TIME_DIVISOR: i64 = 8;
+/// An accepted clock jump below this is drift, which is not worth a write.
+const MIN_RECORDED_JUMP_NS: i64 = MINUTE_NS;
 
 /// Known time, and where it is stored.
 pub(crate) struct SharedTime {
@@ -105,6 +110,19 @@ impl SharedTime {
                 && self.known_time().0.saturating_sub(stored.known_time.at.0) < HOUR_NS
         });
         if is_recent { Ok(()) } else { self.store() }
+    }
+
+    /// Stores known time, unless the stored value is recent enough for a reboot, and uptime alone leads from it
+    /// to the current value.
+    pub(super) fn store_if_needed(&self) -> Result<()> {
+        let current = self.state.lock().known_time;
+        let can_wait = TimeRecord::load(&*self.catalog, &self.clock)?.is_some_and(|record| {
+            let stored = record.known_time;
+            stored.uptime_ns.is_some()
+                && current.jumped_ns.saturating_sub(stored.jumped_ns) < MIN_RECORDED_JUMP_NS
+                && current.at.0.saturating_sub(stored.at.0) < self.jump_limit_ns / UNRECORDED_TIME_DIVISOR
+        });
+        if can_wait { Ok(()) } else { self.store() }
     }
 
     /// Records that the clock is far behind known time, if the commit time `at` shows this. Writes at most

@@ -1,8 +1,12 @@
-//! Records the last use of tokens and sessions. Updates are throttled so that most requests write nothing.
+//! Records the last use of tokens and sessions. Uses are kept in memory and stored together once a day, so
+//! that the polls of idle clients do not wake the disk.
+//!
+//! See `docs/decisions/0680-an-idle-drive-writes-once-a-day.md`.
 
 use super::Callers;
 use crate::callers::Caller;
-use crate::records::{BrowserSession, LastUse, Precondition, RecordChanges, Token, Versioned};
+use crate::records::{BrowserSession, LastUse, Precondition, RecordChanges, Token, UnstoredUse, Versioned};
+use crate::retry;
 use larder_core::{DAY_NS, Result, Timestamp};
 use larder_store::Durability;
 use parking_lot::Mutex;
@@ -14,6 +18,11 @@ const MIN_RECORD_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of tracked tokens. At this limit the map is cleared, which costs one extra write per
 /// token.
 const MAX_TOKENS: usize = 4096;
+/// The maximum number of uses that are only in memory. Further uses are stored immediately.
+const MAX_UNSTORED_USES: usize = 4096;
+/// A use is stored immediately if the stored use is this old. This bounds what a server forgets if it keeps
+/// crashing before its daily call of [`Callers::store_uses`].
+const MAX_STORED_AGE_NS: i64 = 2 * DAY_NS;
 /// How long a session lasts without use.
 const SESSION_IDLE_TIMEOUT_NS: i64 = 30 * DAY_NS;
 
@@ -49,6 +58,9 @@ impl Callers {
     }
 
     /// Records the use of the caller's token or session, at most once a minute. A failure is only logged.
+    ///
+    /// The first use, and the first use in two days, are stored immediately. Other uses stay in memory until
+    /// [`Callers::store_uses`].
     pub fn record_use(&self, caller: &Caller) {
         let Some(key) = caller.credential_key() else { return };
         if !self.token_uses.claim(key, self.clock.monotonic()) {
@@ -60,11 +72,43 @@ impl Callers {
             address: caller.address(),
             client: caller.client.as_ref().map(|client| client.name.clone()).unwrap_or_default(),
         };
-        let is_token = caller.token().is_some();
-        let stored =
-            if is_token { self.store_token_use(&last_use) } else { self.store_session_use(&last_use) };
+        let stored: Option<Versioned<LastUse>> = self.records.find(key).unwrap_or_default();
+        let can_wait = stored.is_some_and(|stored| {
+            stored.record.at.0.abs_diff(last_use.at.0) < MAX_STORED_AGE_NS.unsigned_abs()
+        });
+        let session_expiry = caller.token().is_none().then(|| self.idle_expiry());
+        let unstored = UnstoredUse { last_use, session_expiry };
+        let mut uses = self.records.unstored_uses.lock();
+        uses.insert(key.to_vec(), unstored.clone());
+        let is_full = uses.len() > MAX_UNSTORED_USES;
+        drop(uses);
+        if is_full || !can_wait {
+            self.store_use(&unstored);
+        }
+    }
+
+    /// Stores the uses that are only in memory. Call this once a day and at shutdown. Failures are only
+    /// logged.
+    pub fn store_uses(&self) {
+        let uses = self.records.unstored_uses.lock().clone();
+        for unstored in uses.values() {
+            self.store_use(unstored);
+        }
+    }
+
+    fn store_use(&self, unstored: &UnstoredUse) {
+        let UnstoredUse { last_use, session_expiry } = unstored;
+        let stored = retry(|| match session_expiry {
+            Some(expiry) => self.store_session_use(last_use, *expiry),
+            None => self.store_token_use(last_use),
+        });
         if let Err(error) = stored {
-            tracing::debug!(%error, user = caller.user.as_str(), "cannot record token use");
+            tracing::debug!(%error, "cannot record token use");
+        }
+        let mut uses = self.records.unstored_uses.lock();
+        // Keep a newer use that was recorded in the meantime.
+        if uses.get(&last_use.key) == Some(unstored) {
+            uses.remove(&last_use.key);
         }
     }
 
@@ -81,12 +125,11 @@ impl Callers {
     ///
     /// # Errors
     /// `Conflict` if the session is revoked concurrently; catalog errors.
-    fn store_session_use(&self, last_use: &LastUse) -> Result<()> {
+    fn store_session_use(&self, last_use: &LastUse, new_expiry: Timestamp) -> Result<()> {
         let Some(session): Option<Versioned<BrowserSession>> = self.records.find(&last_use.key)? else {
             return Ok(());
         };
         let mut changes = RecordChanges::default();
-        let new_expiry = self.idle_expiry();
         // Extending the session rewrites its record, which invalidates the access cache, so do it at most
         // once a day. If the session was created while the clock was ahead, this moves its expiry earlier.
         if session.record.has_fixed_expiry

@@ -142,8 +142,8 @@ impl Logins {
         let sessions = self.user_sessions(&caller.user)?.into_iter();
         let live = sessions.filter(|session| session.is_valid_for(&account) && now < session.expires_at);
         let listed = live.map(|session| {
-            let last_use: Option<Versioned<LastUse>> = self.records.find(&session.key)?;
-            Ok(SessionInfo { session, last_use: last_use.map(|stored| stored.record) })
+            let last_use = self.records.last_use_by_key(&session.key)?;
+            Ok(SessionInfo { session, last_use })
         });
         listed.collect()
     }

@@ -78,7 +78,15 @@ impl Records {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn last_use(&self, token: &Token) -> Result<Option<LastUse>> {
-        Ok(self.find(&token.key)?.map(|stored| stored.record))
+        self.last_use_by_key(&token.key)
+    }
+
+    /// Like [`Records::last_use`], for the key of a token or session.
+    pub(crate) fn last_use_by_key(&self, key: &[u8]) -> Result<Option<LastUse>> {
+        if let Some(unstored) = self.unstored_uses.lock().get(key) {
+            return Ok(Some(unstored.last_use.clone()));
+        }
+        Ok(self.find(key)?.map(|stored| stored.record))
     }
 
     /// Returns a transfer, even if it has expired and is waiting for the next sweep to remove or fail it.

@@ -42,6 +42,7 @@ pub(crate) use schedule::truncate_outcome;
 pub use schedule::{FolderPair, LastRun, Schedule, ScheduledRun, ScheduledTask};
 pub use session::BrowserSession;
 pub use share::{LinkVisits, ShareLink};
+pub(crate) use token::UnstoredUse;
 pub use token::{LastUse, Token, looks_like_token};
 pub use transfer::{LoggedTransferEvent, Transfer};
 pub(crate) use upload::{Receipt, UploadPart};
@@ -57,8 +58,10 @@ use larder_store::catalog::{
     RecordVersion, VersionedRecord, paginate,
 };
 use larder_store::{Catalog, Commit, Durability, Expect, Op};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
@@ -145,6 +148,8 @@ pub struct Records {
     /// Notifies subscribers after each commit that may have changed access rights.
     access_notifications: watch::Sender<()>,
     changed_transfers_log: Arc<ChangedTransfers>,
+    /// The uses that are newer than the stored [`LastUse`] records, by the key of the token or session.
+    pub(crate) unstored_uses: Arc<Mutex<HashMap<Vec<u8>, UnstoredUse>>>,
 }
 
 /// A value together with the uncommitted changes that will create it.
@@ -186,6 +191,7 @@ impl Records {
             access_version,
             access_notifications,
             changed_transfers_log,
+            unstored_uses: Arc::default(),
         }
     }
 

@@ -130,6 +130,14 @@ pub struct LastUse {
     pub client: String,
 }
 
+/// A use that is only in memory so far.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct UnstoredUse {
+    pub last_use: LastUse,
+    /// When the session expires unless it is used again; `None` for a token.
+    pub session_expiry: Option<Timestamp>,
+}
+
 impl Stored for LastUse {
     const TABLE: RecordTable = RecordTable::LastUses;
 

@@ -6,6 +6,7 @@ mod audit;
 mod format;
 mod hosts;
 mod identities;
+mod idle;
 mod invites;
 mod members;
 mod names;

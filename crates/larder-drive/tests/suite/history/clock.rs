@@ -126,11 +126,34 @@ fn restart_accepts_a_clock_corrected_by_ntp() {
     clock.jump(8 * 3600 * SECOND);
     // A server does this every hour.
     clock.advance(3600 * SECOND);
-    drive.retention().record_time().expect("time was recorded");
+    drive.retention().record_time_if_needed().expect("time was recorded");
     clock.advance(DAY * SECOND);
     let drive = reopen(&f, clock.clone(), DriveSettings::default());
     assert_eq!(drive.retention().purge_history().expect("the history is purged").clock_ahead, None);
     assert_eq!(drive.retention().accepted_now(), clock.now());
+}
+
+#[test]
+fn hourly_check_writes_only_for_a_short_retention_period() {
+    for (history_days, expected_writes) in [(30, 0), (1, 12)] {
+        let f = Fixture::new();
+        let settings = DriveSettings { history_ns: history_days * DAY * SECOND, ..DriveSettings::default() };
+        let drive = reopen(&f, f.clock.clone(), settings.clone());
+        drive.retention().record_time().expect("time was recorded");
+        let stored = || f.catalog.record(RawTable::Settings, KNOWN_TIME).expect("the record is readable");
+        let mut writes = 0;
+        for _ in 0..24 {
+            let before = stored();
+            f.advance_secs(3600);
+            // The clock drifts.
+            f.clock.jump(SECOND);
+            drive.retention().record_time_if_needed().expect("time was checked");
+            writes += u32::from(stored() != before);
+        }
+        assert_eq!(writes, expected_writes, "{history_days} days of history");
+        let after_power_failure = reopen(&f, Clock::manual(f.clock.now()), settings);
+        assert_eq!(after_power_failure.retention().accepted_now(), f.clock.now());
+    }
 }
 
 #[test]
