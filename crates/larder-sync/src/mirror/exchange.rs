@@ -45,7 +45,11 @@ impl Mirror {
         }
         *self.space.lock() = space;
         let store_guard = self.store_lock.lock();
-        let mut records = vec![cursor_record(cursor)];
+        let mut records = Vec::new();
+        // A poll that finds nothing must not wake the disk.
+        if cursor != self.cursor()? {
+            records.push(cursor_record(cursor));
+        }
         if acknowledged.is_some() && !more {
             records.push(acknowledged_record(None));
         }

@@ -25,7 +25,7 @@ use larder_core::{ErrorKind, Name, NodeId, NodeKind, NodeWithXattrs, Result, Tim
 use larder_device_proto::RemoteChange;
 use larder_drive::{Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend};
 use larder_store::catalog::{Attrs, Replace, Unlink};
-use larder_store::kv::Kv;
+use larder_store::kv::{Kv, WriteBatch};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, CatalogChange, Commit, Committed, Durability, KvCatalog, Op};
 use larder_sync::{Mirror, SyncDeps, outbox};
@@ -400,4 +400,14 @@ fn mirror_rejects_changes_while_access_is_read_only() {
     server.is_read_only.store(false, Ordering::Relaxed);
     follow(&device.mirror);
     assert_eq!(rejection("new"), None);
+}
+
+#[test]
+fn polling_an_unchanged_feed_writes_nothing() {
+    let (mirror, store) = open_mirror(MemoryKv::default(), &Server::new());
+    follow(&mirror);
+    let next_position = || store.kv().apply(WriteBatch::default()).expect("the batch is applied");
+    let before = next_position();
+    follow(&mirror);
+    assert_eq!(next_position(), before + 1);
 }
