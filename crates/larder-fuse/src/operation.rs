@@ -10,6 +10,7 @@ use crate::procfs::PROCFS;
 use crate::replies::ReplyWith;
 use crate::requests::{Op, RequestMetrics};
 use crate::threads::blocking_pool::BlockingPool;
+use crate::threads::poller::Poller;
 use crate::threads::request_readers::RequestReaders;
 use crate::view::View;
 use bytes::Bytes;
@@ -113,12 +114,13 @@ impl Drop for Operation {
 pub(crate) struct Dispatcher {
     pub(crate) view: Arc<View>,
     readers: Arc<RequestReaders>,
+    poller: Option<Poller>,
 }
 
 impl Dispatcher {
     /// Creates the dispatcher for a mount whose requests are read by `readers`.
-    pub(crate) fn new(view: Arc<View>, readers: Arc<RequestReaders>) -> Self {
-        Self { view, readers }
+    pub(crate) fn new(view: Arc<View>, readers: Arc<RequestReaders>, poller: Option<Poller>) -> Self {
+        Self { view, readers, poller }
     }
 
     /// Registers a request that this thread has just read. Pass the result to one of the methods below as the
@@ -161,7 +163,7 @@ impl Dispatcher {
     /// Runs a request on this thread if it never needs another machine, and in a pool otherwise.
     pub(crate) fn run(&self, op: Operation, work: impl FnOnce(&View, Operation) + Send + 'static) {
         self.dispatch(op, work);
-        self.readers.finish();
+        self.finish();
     }
 
     fn dispatch(&self, op: Operation, work: impl FnOnce(&View, Operation) + Send + 'static) {
@@ -240,7 +242,7 @@ impl Dispatcher {
             Some(Ok(Some(response))) => reply.send(op.run(|| Ok(response))),
             _ => self.dispatch(op, move |view, op| reply.send(op.run(|| work(view)))),
         }
-        self.readers.finish();
+        self.finish();
     }
 
     /// Runs an open request with the given open(2) flags. A read-only open needs no server, so it runs on
@@ -256,7 +258,7 @@ impl Dispatcher {
         } else {
             self.dispatch(op, work)
         }
-        self.readers.finish();
+        self.finish();
     }
 
     /// Runs a read request. Calls `reply` on this thread if all chunks are local, and otherwise on the thread
@@ -286,7 +288,7 @@ impl Dispatcher {
             }),
             Err(failure) => reply(op.run(|| Err(failure))),
         }
-        self.readers.finish();
+        self.finish();
     }
 
     /// Runs a write request on this thread, unless it may have to wait for a fetch.
@@ -304,7 +306,15 @@ impl Dispatcher {
         } else {
             work(&self.view, op, data);
         }
+        self.finish();
+    }
+
+    /// Returns when this thread should read the next request.
+    fn finish(&self) {
         self.readers.finish();
+        if let Some(poller) = &self.poller {
+            poller.poll();
+        }
     }
 
     fn run_in(

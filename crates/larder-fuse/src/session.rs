@@ -12,6 +12,7 @@ use crate::mount::supervisor::{SupervisedMount, Supervisor};
 use crate::mount::{attach, mount_stack, mountinfo};
 use crate::operation::Dispatcher;
 use crate::owners::Owners;
+use crate::threads::poller::Poller;
 use crate::threads::request_readers::RequestReaders;
 use crate::view::View;
 use fuser::Session;
@@ -119,7 +120,7 @@ fn serve(
     let view = Arc::new(view);
     let to_error = |e| Error::io(format!("serve the mount at {}", mountpoint.display()), e);
     let readers = Arc::new(RequestReaders::new(options.threads));
-    let adapter = Adapter(Dispatcher::new(view.clone(), readers.clone()));
+    let adapter = Adapter(Dispatcher::new(view.clone(), readers.clone(), Poller::new(&connection)));
     let session = open_session(adapter, connection, options.threads).map_err(to_error)?;
     let entry = mountinfo::mounted_at(&mountpoint).map_err(to_error)?;
     let (device, source) = entry.map(|entry| (entry.device, entry.source)).unwrap_or_default();

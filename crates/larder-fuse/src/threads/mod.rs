@@ -6,4 +6,5 @@
 //! `docs/decisions/0168-small-file-copy-cost.md`.
 
 pub(crate) mod blocking_pool;
+pub(crate) mod poller;
 pub(crate) mod request_readers;
