@@ -1,7 +1,7 @@
 //! Copies local files and folders to the server once, with the batches of folder sync but without its state.
 //!
 //! Nothing is recorded on disk. An interrupted upload resumes because the server keeps the chunks that it has
-//! received, and because a file that is already on the server is not committed again.
+//! received.
 
 use super::content::{ChunkBatch, ComparedFile};
 use super::entry::EntryStat;
@@ -288,11 +288,9 @@ impl UploadRound<'_> {
 
     fn send_group(&self, files: Vec<(&TreePath, &Source)>, chunks: &mut ChunkBatch<'_, '_>) -> Result<()> {
         let mut changed = Vec::new();
-        let mut unchanged = Vec::new();
         let mut entries = Vec::new();
         for (path, source) in files {
             match self.prepare(path, source, chunks) {
-                Ok((_, steps)) if steps.is_empty() => unchanged.push(path),
                 Ok((node, steps)) => {
                     changed.push((path, node));
                     entries.push(self.writer.entry(steps));
@@ -301,9 +299,6 @@ impl UploadRound<'_> {
             }
         }
         chunks.flush()?;
-        for path in unchanged {
-            self.succeed(path, self.remote.get(path).map(|found| found.node.version))?;
-        }
         let mut versions = HashMap::new();
         let outcomes = self.writer.commit_and_observe(&entries, |change| {
             if let RemoteChange::Name { node: Some(found), .. } | RemoteChange::Node(found) = change {
@@ -321,7 +316,7 @@ impl UploadRound<'_> {
         result
     }
 
-    /// Reads a file and queues its chunks. Returns its node, and the steps to commit, which may be empty.
+    /// Reads a file and queues its chunks. Returns its node, and the steps to commit.
     fn prepare(
         &self,
         path: &[u8],
@@ -338,14 +333,21 @@ impl UploadRound<'_> {
         // The listing may be hours old.
         let (stat, _) = inspect(root, &source.absolute, None)?;
         let file = ComparedFile { root, path: &source.absolute, change_token: stat.change_token };
-        let content = ItemContent::File(chunks.add_file(&file, remote.as_ref())?);
+        let content = chunks.add_file(&file, remote.as_ref())?;
         let ChangeToken { mode, mtime, .. } = stat.change_token;
         let mode = match &remote {
             Some(old) => (old.attributes.mode & !EXECUTABLE) | (mode & EXECUTABLE),
             None => new_mode(mode),
         };
-        let item = new_item(content, Attributes { mode, mtime, xattrs: Vec::new() });
-        self.writer.replace(at, remote.as_ref(), &item, false)
+        let item =
+            new_item(ItemContent::File(content.clone()), Attributes { mode, mtime, xattrs: Vec::new() });
+        let (node, mut steps) = self.writer.replace(at, remote.as_ref(), &item, false)?;
+        // Commit an unchanged file too, which adds nothing to its history. Only a commit proves that the file
+        // still exists, makes its chunks durable, and makes the server keep a copy of a published file.
+        if steps.is_empty() {
+            steps.push(OutboxStep::Content { node, was: Some(content.clone()), head: content, mtime });
+        }
+        Ok((node, steps))
     }
 
     fn succeed(&self, path: &[u8], version: Option<u64>) -> Result<()> {

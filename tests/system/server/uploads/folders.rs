@@ -55,7 +55,9 @@ fn copying_many_files_takes_few_requests_and_flushes() {
     };
     for (from, to) in [(path("tree"), "home".to_owned()), ("home/tree".to_owned(), path("back"))] {
         copy(&from, &to);
-        assert!(copy(&from, &to) < 400_000, "{from}: finished files are not transferred again");
+        // The content has 4 MB. Each uploaded file is committed again, which takes about 1 KB of JSON.
+        let max_bytes = if to == "home" { 1_500_000 } else { 400_000 };
+        assert!(copy(&from, &to) < max_bytes, "{from}: finished files are not transferred again");
     }
     assert!(
         snapshot_tree(&env.path("tree"), attributes) == snapshot_tree(&env.path("back/tree"), attributes)

@@ -50,7 +50,7 @@ fn download(device: &Device) -> Device {
 }
 
 #[test]
-fn tree_is_committed_in_batches_and_only_once() {
+fn tree_is_committed_in_batches_and_sent_only_once() {
     let device = Device::new(&server());
     for number in 0..300 {
         device.write(&format!("tree/{}/{number}", number % 30), number.to_string());
@@ -109,6 +109,16 @@ fn name_that_is_taken_meanwhile_is_replaced() {
     }));
     assert_eq!(upload(&device, &["letter"]).versions.len(), 1);
     assert_eq!(download(&device).read("letter"), "mine");
+}
+
+#[test]
+fn unchanged_file_is_reported_only_after_a_commit() {
+    let (server, [device, _]) = devices(["folder/letter"]);
+    let folder = node(&server, "folder").id;
+    *server.after_listing.lock() = Some(Box::new(move |server| server.remove(folder, "letter")));
+    let outcome = upload(&device, &["folder"]);
+    assert_eq!((outcome.versions.len(), outcome.skipped.len()), (1, 0));
+    assert_eq!(download(&device).read("folder/letter"), "folder/letter");
 }
 
 #[test]
