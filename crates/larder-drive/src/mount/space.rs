@@ -7,7 +7,7 @@ use super::working_file::{MAX_FILE_BYTES, WHOLE_FILE, WorkingFile, too_large_err
 use super::{Allocate, FileOffset, Handle, Mount, Seek};
 use crate::fetch::ReadContext;
 use bytes::Bytes;
-use larder_core::{ChunkId, Error, Result};
+use larder_core::{ChunkId, Error, NodeId, Result, existing};
 use larder_device_proto::MAX_MISSING_QUERY_IDS;
 use larder_store::Lease;
 use std::collections::HashSet;
@@ -78,7 +78,7 @@ impl Mount {
             return Err(Error::invalid("copy: the ranges overlap"));
         }
         let (parts, _lease) = source.file.copy_parts(from, source_end)?;
-        let on_server = self.confirm_on_server(&parts)?;
+        let on_server = self.confirm_on_server(source.file.source_node(), &parts)?;
         let mut copied = 0;
         for part in parts {
             let len = part.len();
@@ -104,15 +104,16 @@ impl Mount {
     /// has just confirmed that it stores them.
     ///
     /// Until the copy is pushed, only its source keeps these chunks alive. The result is therefore empty
-    /// while this device cannot push.
-    fn confirm_on_server(&self, parts: &[CopyPart]) -> Result<HashSet<ChunkId>> {
+    /// while uploads are paused, or if the copy would exceed a quota.
+    fn confirm_on_server(&self, source: NodeId, parts: &[CopyPart]) -> Result<HashSet<ChunkId>> {
         let drive = &self.drive;
         let mut confirmed = HashSet::new();
         let fetcher = drive.fetcher().filter(|fetcher| fetcher.sending_pause().is_none());
         let Some(server) = fetcher.and_then(|fetcher| fetcher.source().server()) else {
             return Ok(confirmed);
         };
-        if parts.iter().map(CopyPart::len).sum::<u64>() < MIN_REMOTE_COPY_BYTES {
+        let bytes = parts.iter().map(CopyPart::len).sum();
+        if bytes < MIN_REMOTE_COPY_BYTES {
             return Ok(confirmed);
         }
         let mut ids = Vec::new();
@@ -123,7 +124,17 @@ impl Mount {
         }
         ids.sort_unstable();
         ids.dedup();
-        for ids in drive.chunks().missing(&ids)?.chunks(MAX_MISSING_QUERY_IDS) {
+        let remote = drive.chunks().missing(&ids)?;
+        if remote.is_empty() || server.check_quota(bytes).is_err() {
+            return Ok(confirmed);
+        }
+        // The server may merely have cached the chunks of a published file.
+        if let Some(source) = existing(drive.catalog().node(source))?
+            && !drive.host_names(&source)?.is_empty()
+        {
+            return Ok(confirmed);
+        }
+        for ids in remote.chunks(MAX_MISSING_QUERY_IDS) {
             // If the server is unreachable, the read that replaces the copy reports the error.
             if !server.missing(ids).is_ok_and(|missing| missing.is_empty()) {
                 return Ok(HashSet::new());
