@@ -2,7 +2,7 @@
 //!
 //! The body is a sequence of [frames](FrameHeader). A blocking job stores each batch while the next one
 //! arrives, and decompresses one chunk at a time. A request therefore holds at most two batches, one
-//! incomplete frame and one decompressed chunk.
+//! incomplete frame and one decompressed chunk, plus the memory that its [`RunWriter`] borrows.
 
 use crate::Service;
 use bytes::{Buf, Bytes};
@@ -13,10 +13,11 @@ use larder_core::{ChunkId, Error, ErrorKind};
 use larder_device_proto::{
     CHUNK_ID_BYTES, FrameHeader, MAX_CHUNK_BYTES, MAX_MISSING_QUERY_IDS, MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS,
 };
-use larder_drive::Drive;
+use larder_drive::{Drive, RunWriter};
 use larder_http::Job;
 use larder_store::Lease;
 use larder_store::compression::{declared_len, decompress};
+use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// A batch is stored once it reaches this many bytes. The last chunk may take it over this size.
@@ -73,6 +74,7 @@ fn ids_response(ids: &[ChunkId]) -> Response<Body> {
 struct ChunkUpload<'a> {
     service: &'a Service,
     lease: Arc<Lease>,
+    writer: Arc<Mutex<RunWriter>>,
     frame: Frame,
     batch: Vec<ReceivedChunk>,
     batch_bytes: usize,
@@ -88,6 +90,7 @@ impl<'a> ChunkUpload<'a> {
             // The file may have more chunks than fit in one request, so this lease covers only one part of
             // the upload.
             lease: Arc::new(service.drive.chunks().lease().for_upload_part()),
+            writer: Arc::new(Mutex::new(service.drive.run_writer())),
             frame: Frame::default(),
             batch: Vec::new(),
             batch_bytes: 0,
@@ -112,7 +115,7 @@ impl<'a> ChunkUpload<'a> {
                 self.batch_bytes += chunk.len;
                 self.batch.push(chunk);
                 if self.batch_bytes >= BATCH_BYTES {
-                    self.store_batch().await?;
+                    self.store_batch(false).await?;
                 }
             }
         }
@@ -124,14 +127,23 @@ impl<'a> ChunkUpload<'a> {
     }
 
     /// Waits for the previous batch to be stored, and then starts storing the current one.
-    async fn store_batch(&mut self) -> Result<(), Error> {
+    async fn store_batch(&mut self, is_last: bool) -> Result<(), Error> {
         self.join().await?;
         self.service.queue.check_account()?;
         let drive = self.service.drive.clone();
         let lease = self.lease.clone();
+        let writer = self.writer.clone();
         let batch = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
-        self.job = Some(self.service.queue.spawn(move || put_batch(&drive, &lease, batch)));
+        self.job = Some(self.service.queue.spawn(move || {
+            let mut writer = writer.lock();
+            let store = |id: &ChunkId, body: &[u8]| drive.chunks().put(&lease, id, body).map(drop);
+            let ids = put_batch(&drive, batch, |id, body| writer.put(id, body, store));
+            if is_last || ids.is_err() {
+                writer.finish(store)?;
+            }
+            ids
+        }));
         Ok(())
     }
 
@@ -143,13 +155,17 @@ impl<'a> ChunkUpload<'a> {
     }
 
     async fn finish(mut self) -> Result<Vec<ChunkId>, Error> {
-        self.store_batch().await?;
+        self.store_batch(true).await?;
         self.join().await?;
         Ok(self.ids)
     }
 }
 
-fn put_batch(drive: &Drive, lease: &Lease, batch: Vec<ReceivedChunk>) -> Result<Vec<ChunkId>, Error> {
+fn put_batch(
+    drive: &Drive,
+    batch: Vec<ReceivedChunk>,
+    mut put: impl FnMut(&ChunkId, &[u8]) -> Result<(), Error>,
+) -> Result<Vec<ChunkId>, Error> {
     let longest = batch.iter().map(|chunk| chunk.len).max().unwrap_or(0);
     drive.quota().check_chunk(longest as u64)?;
     let mut ids = Vec::with_capacity(batch.len());
@@ -161,7 +177,7 @@ fn put_batch(drive: &Drive, lease: &Lease, batch: Vec<ReceivedChunk>) -> Result<
             body = decompress(&body, len).map_err(invalid)?;
         }
         let id = ChunkId::from_body(&body);
-        drive.chunks().put(lease, &id, &body)?;
+        put(&id, &body)?;
         ids.push(id);
     }
     Ok(ids)

@@ -107,5 +107,6 @@ pub use mount::{
 };
 pub use node_snapshot::NodeSnapshot;
 pub use reachability::{is_in_tree, is_purged, is_within};
+pub use runs::RunWriter;
 pub use unsaved::UnsavedFiles;
 pub use worker::{Stoppable, Worker};

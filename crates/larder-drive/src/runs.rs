@@ -31,7 +31,7 @@ pub(crate) struct Runs {
 }
 
 /// Orders the chunks of one upload. Dropping it discards the chunks that are not stored yet.
-pub(crate) struct RunWriter {
+pub struct RunWriter {
     runs: Arc<Runs>,
     direct_bytes: usize,
     /// The value of [`Runs::chunk_count`] after this upload's previous chunk.
@@ -62,7 +62,7 @@ impl RunWriter {
     ///
     /// # Errors
     /// Errors from `store`, which may concern an earlier chunk.
-    pub(crate) fn put(
+    pub fn put(
         &mut self,
         id: &ChunkId,
         body: &[u8],
@@ -100,8 +100,8 @@ impl RunWriter {
     }
 
     /// Passes the remaining chunks to `store`, and returns its first error.
-    pub(crate) fn finish(self, store: impl FnMut(&ChunkId, &[u8]) -> Result<()>) -> Result<()> {
-        let Some(mut run) = self.run else { return Ok(()) };
+    pub fn finish(&mut self, store: impl FnMut(&ChunkId, &[u8]) -> Result<()>) -> Result<()> {
+        let Some(mut run) = self.run.take() else { return Ok(()) };
         let _turn = self.runs.turn.try_lock_for(TURN_TIMEOUT);
         run.drain(store)
     }

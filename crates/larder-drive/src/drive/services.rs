@@ -17,7 +17,7 @@ use crate::cache::Caches;
 use crate::components::jitter;
 use crate::names::SearchMemory;
 use crate::removed_names::{RemovedNames, RemovedNamesMemory};
-use crate::runs::Runs;
+use crate::runs::{RunWriter, Runs};
 use crate::{
     Actor, Clock, Commits, Contents, DriveDeps, DriveSettings, Favorites, Fetcher, FilesInUse,
     FilteredCatalog, Hashes, HostedContents, KeyedLocks, Listing, Locks, Placements, Quota, Retention,
@@ -320,9 +320,9 @@ impl Drive {
         &self.project.past_views
     }
 
-    /// Returns the state through which the uploads of all projects take turns.
-    pub(crate) fn runs(&self) -> &Arc<Runs> {
-        &self.project.server.runs
+    /// Returns a writer through which an upload takes turns with the other uploads of all projects.
+    pub fn run_writer(&self) -> RunWriter {
+        self.project.server.runs.writer()
     }
 
     /// Returns the memory budget that the views of the past of all projects share.

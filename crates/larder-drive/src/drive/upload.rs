@@ -105,7 +105,7 @@ impl Drive {
     pub fn upload(self: &Arc<Self>) -> FileUpload {
         let lease = self.chunks().lease();
         let manifest = ManifestBuilder::default();
-        let writer = self.runs().writer();
+        let writer = self.run_writer();
         let io =
             UploadIo { drive: self.clone(), lease, writer, manifest, source_reader: None, read_bytes: 0 };
         FileUpload { rechunker: Rechunker::new(io), written_bytes: 0 }
@@ -210,7 +210,8 @@ impl FileUpload {
     /// # Errors
     /// Same as [`FileUpload::write`].
     pub fn finalize(self) -> Result<FinalizedUpload> {
-        let UploadIo { drive, lease, writer, manifest: root, source_reader, .. } = self.rechunker.finish()?;
+        let UploadIo { drive, lease, mut writer, manifest: root, source_reader, .. } =
+            self.rechunker.finish()?;
         writer.finish(|id, body| drive.chunks().put(&lease, id, body).map(drop))?;
         let root = root.finish(|id, page| drive.chunks().put(&lease, &id, page).map(drop))?;
         Ok(FinalizedUpload { drive, root, _lease: lease, _source_reader: source_reader })
