@@ -13,6 +13,7 @@ use crate::options::Options;
 const TREE_FILES: usize = 2000;
 const TREE_FOLDERS: usize = 280;
 const TREE_BYTES: f64 = 14e6;
+const EXTENSIONS: [&str; 10] = ["c", "h", "py", "md", "txt", "json", "sh", "html", "css", "yml"];
 /// The number of distinct words in a text, chosen so that the server stores the tree in 45 % of its size.
 const WORDS: usize = 400;
 
@@ -68,7 +69,8 @@ pub fn tree(_: &Options, root: &Path) -> io::Result<()> {
     let mut sample = fs::File::create(root.with_extension("sample"))?;
     for (n, weight) in weights.iter().enumerate() {
         let folder = if n < TREE_FOLDERS { n } else { TREE_FOLDERS - 1 - skewed(&mut random, TREE_FOLDERS) };
-        let path = folders[folder].join(format!("{:02x}-{n}.txt", random.below(256)));
+        let extension = EXTENSIONS[skewed(&mut random, EXTENSIONS.len())];
+        let path = folders[folder].join(format!("{:02x}-{n}.{extension}", random.below(256)));
         if n % 100 == 99 {
             writeln!(sample, "{}", path.strip_prefix(root).unwrap_or(&path).display())?;
         }

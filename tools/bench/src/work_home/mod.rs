@@ -93,6 +93,14 @@ impl<'a> DataSet<'a> {
         field(&output(&mut stats)?, name)?.parse().map_err(io::Error::other)
     }
 
+    /// Returns the uncompressed content that a device has received. Its cache would not show unread guesses.
+    fn fetched_bytes(&self, dir: &Path) -> io::Result<u64> {
+        let mut stats = command(&self.options.larder, dir);
+        let metrics = output(stats.args(["admin", "stats", "--metrics", "--data"]).arg(dir.join("data")))?;
+        let value = metrics.lines().find_map(|line| line.strip_prefix("larder_fetched_bytes_total "));
+        value.unwrap_or_default().parse().map_err(io::Error::other)
+    }
+
     /// Runs a script in `folder` as the client whose folder is `dir`. [`printed_lines`] returns its output.
     ///
     /// # Errors
@@ -234,19 +242,19 @@ impl Trial<'_> {
                 seconds,
                 cut_off_at: Some(share),
                 traffic: link.take_traffic(),
-                cached_bytes: None,
+                fetched_bytes: None,
             });
         }
         wait_until(self.cutoff, || link.idle_time() >= QUIET_TIME);
         let traffic = link.take_traffic();
         let has_cache = contender == "larder" && mounted.is_some();
-        let cached_bytes = has_cache.then(|| data.statistic(&dir, "plain_bytes")).transpose()?;
+        let fetched_bytes = has_cache.then(|| data.fetched_bytes(&dir)).transpose()?;
         if self.expected.as_ref().is_some_and(|expected| *expected != printed) {
             return Err(io::Error::other("the output differs from the output in the original folder"));
         }
         link.set_bypassed(true);
         data.run(work.check, &folder, &dir, TIMEOUT)?;
-        Ok(Outcome { seconds, cut_off_at: None, traffic, cached_bytes })
+        Ok(Outcome { seconds, cut_off_at: None, traffic, fetched_bytes })
     }
 
     /// Mounts the server on the client `name`. Unless the listing is being measured, waits until Larder has

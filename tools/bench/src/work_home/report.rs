@@ -6,7 +6,7 @@ use crate::table::Table;
 
 /// The head of the Markdown table.
 pub const HEADER: &str = "
-| work | contender | s | × limit | requests | MB down | MB up | MB cached | target | met |
+| work | contender | s | × limit | requests | MB down | MB up | MB fetched | target | met |
 |---|---|---:|---:|---:|---:|---:|---:|---|---|
 ";
 const CUTOFF_NOTE: &str = "home: ≈ and > mark runs that were cut off. ≈ is extrapolated from the files that \
@@ -33,8 +33,8 @@ pub struct Outcome {
     pub cut_off_at: Option<f64>,
     /// The traffic, including any read-ahead after the workload finished.
     pub traffic: Traffic,
-    /// The uncompressed content in the cache of a Larder mount.
-    pub cached_bytes: Option<u64>,
+    /// The uncompressed content that a Larder mount has received.
+    pub fetched_bytes: Option<u64>,
 }
 
 /// Adds the results of a workload to `table`.
@@ -65,16 +65,16 @@ pub fn add(table: &mut Table, work: &Workload, bounds: &Bounds, outcomes: &[(&st
             requests.map_or("–".into(), |n| format!("{mark}{n}")),
             megabytes(down),
             megabytes(up),
-            outcome.cached_bytes.map_or("–".into(), megabytes),
+            outcome.fetched_bytes.map_or("–".into(), megabytes),
             target,
             is_met.map_or("", |is_met| if is_met && mark.is_empty() { "yes" } else { "**no**" }).into(),
         ];
-        let [requests, cached] =
-            [requests, outcome.cached_bytes].map(|n| n.map_or("null".into(), |n| n.to_string()));
+        let [requests, fetched] =
+            [requests, outcome.fetched_bytes].map(|n| n.map_or("null".into(), |n| n.to_string()));
         let json = format!(
             "{{\"row\":\"home_{}\",\"contender\":{name:?},\"figures\":{figures:?},\"seconds\":{seconds},\
              \"limit_seconds\":{limit_seconds},\"requests\":{requests},\"down_bytes\":{down},\
-             \"up_bytes\":{up},\"needed_bytes\":{needed_bytes},\"cached_bytes\":{cached}}}\n",
+             \"up_bytes\":{up},\"needed_bytes\":{needed_bytes},\"fetched_bytes\":{fetched}}}\n",
             work.name
         );
         table.append(&format!("| {} |\n", cells.join(" | ")), &json);
@@ -100,8 +100,8 @@ fn judge(
         ),
         Target::Requests(max) => (format!("≤ {max} requests"), Some(ours.traffic.requests <= max)),
         Target::Needed(max) => (
-            format!("cached ≤ {max} × needed"),
-            ours.cached_bytes.map(|bytes| bytes as f64 <= max * bounds.needed_bytes as f64),
+            format!("fetched ≤ {max} × needed"),
+            ours.fetched_bytes.map(|bytes| bytes as f64 <= max * bounds.needed_bytes as f64),
         ),
         Target::Stored(max) => (
             format!("down ≤ {max} × the stored {:.3} MB", bounds.stored_bytes as f64 / 1e6),

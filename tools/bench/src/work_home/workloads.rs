@@ -35,7 +35,7 @@ pub enum Target {
     Rclone(f64),
     /// At most this many requests.
     Requests(u64),
-    /// The device caches at most this multiple of the needed bytes, before compression.
+    /// The device fetches at most this multiple of the needed bytes, before compression.
     Needed(f64),
     /// The device receives at most this multiple of the bytes that the server stores.
     Stored(f64),
