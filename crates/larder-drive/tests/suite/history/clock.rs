@@ -3,8 +3,8 @@
 use super::{Fixture, SECOND};
 use larder_core::{ErrorKind, Name, NodeId, Timestamp};
 use larder_drive::{Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend};
-use larder_store::catalog::RawTable;
 use larder_store::catalog::record_keys::settings::KNOWN_TIME;
+use larder_store::catalog::{CatalogRecords, RawTable};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, KvCatalog};
 use larder_testkit::faulty::{Faults, Faulty, StoreCall};
