@@ -27,6 +27,7 @@ mod prompt;
 #[cfg(test)]
 mod reference;
 mod screen;
+mod sync_state;
 mod systemd;
 mod target;
 

@@ -3,11 +3,11 @@
 use super::access::ProjectAccess;
 use super::api_server::ServerOption;
 use super::upload::UnfinishedUploads;
-use crate::commands::sync::pairs::shared_ids;
 use crate::context::CliContext;
 use crate::escape;
 use crate::progress::Bar;
 use crate::project_path::{ProjectPath, is_local_path};
+use crate::sync_state::shared_ids;
 use clap::Args;
 use larder_client::HttpOrigin;
 use larder_client::transfer::{DownloadOptions, DownloadedFile, RemoteFile, TransferDeps, download, upload};

@@ -13,6 +13,7 @@ use crate::failure::exit_code;
 use crate::interruption;
 use crate::output::{Table, count, size};
 use crate::progress;
+use crate::sync_state::shared_ids;
 use crate::target;
 use clap::Args;
 use larder_client::PeerSocket;
@@ -127,7 +128,7 @@ impl SyncArgs {
         let pair = SyncPair::new(context, &server.url, &format!("{id}{folder}"), &local)?;
         let deps = FolderDeps {
             origin: origin.clone(),
-            ids: pairs::shared_ids(context, &server.url, &id)?,
+            ids: shared_ids(context, &server.url, &id)?,
             project: id,
             remote: folder,
             local,

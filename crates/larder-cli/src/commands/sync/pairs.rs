@@ -4,6 +4,7 @@
 //! `larder-sync` records the conflicts. The losing version is moved to the trash, never deleted.
 
 use crate::context::CliContext;
+use crate::sync_state::state_directory;
 use larder_client::save_json;
 use larder_core::{ChunkId, Error, Result, Timestamp};
 use larder_daemon::config::paths;
@@ -12,7 +13,6 @@ use larder_daemon::time;
 use larder_device_proto::{escape_bytes, unescape_bytes};
 use larder_drive::Clock;
 use larder_store::log::Disk;
-use larder_sync::SharedIds;
 use larder_sync::conflict::Keep;
 use larder_sync::folder::{FolderConflict, folder_conflicts, is_syncing};
 use serde::{Deserialize, Serialize};
@@ -20,9 +20,6 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// The directory that holds the state of all pairs. This name is excluded from syncing, in case the directory
-/// is inside a synced folder.
-const STATE_DIR: &str = ".larder-sync";
 /// The file that records a pair's two folders.
 const PAIR_FILE: &str = "pair.json";
 
@@ -146,22 +143,6 @@ impl SyncPair {
 /// Returns the name of the trash subfolder for files removed at time `at`.
 pub fn trash_folder_name(at: Timestamp) -> String {
     time::to_local(&time::rfc3339(at)).replace(':', "")
-}
-
-/// Returns the directory that holds the state of all pairs.
-fn state_directory(context: &CliContext) -> Option<PathBuf> {
-    match &context.options.data {
-        Some(data) => Some(data.join(STATE_DIR)),
-        None => Some(paths::user_data()?.join(STATE_DIR)),
-    }
-}
-
-/// Returns the pool of IDs for new nodes that all of this user's synced folders and uploads share for
-/// `project` on `server`.
-pub fn shared_ids(context: &CliContext, server: &str, project: &str) -> Result<SharedIds> {
-    let name = ChunkId::from_body(format!("{server}\0{project}").as_bytes()).prefix();
-    let state_root = state_directory(context).ok_or_else(paths::no_home_error)?;
-    Ok(SharedIds::new(state_root.join(format!("ids-{name:016x}"))))
 }
 
 #[cfg(test)]

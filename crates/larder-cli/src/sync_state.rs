@@ -1,0 +1,27 @@
+//! Locates the state that `larder sync` and `larder copy` keep on this machine.
+
+use crate::context::CliContext;
+use larder_core::{ChunkId, Result};
+use larder_daemon::config::paths;
+use larder_sync::SharedIds;
+use std::path::PathBuf;
+
+/// The directory that holds the state of all pairs. This name is excluded from syncing, in case the directory
+/// is inside a synced folder.
+const STATE_DIR: &str = ".larder-sync";
+
+/// Returns the directory that holds the state of all synced folders.
+pub fn state_directory(context: &CliContext) -> Option<PathBuf> {
+    match &context.options.data {
+        Some(data) => Some(data.join(STATE_DIR)),
+        None => Some(paths::user_data()?.join(STATE_DIR)),
+    }
+}
+
+/// Returns the pool of IDs for new nodes that all of this user's synced folders and uploads share for
+/// `project` on `server`.
+pub fn shared_ids(context: &CliContext, server: &str, project: &str) -> Result<SharedIds> {
+    let name = ChunkId::from_body(format!("{server}\0{project}").as_bytes()).prefix();
+    let state_root = state_directory(context).ok_or_else(paths::no_home_error)?;
+    Ok(SharedIds::new(state_root.join(format!("ids-{name:016x}"))))
+}
