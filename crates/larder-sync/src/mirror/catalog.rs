@@ -28,6 +28,9 @@ use std::time::Duration;
 
 /// Entries per request.
 const PAGE_SIZE: usize = 1024;
+/// How long the first listing of a folder waits for subtrees that are being loaded, which probably include it.
+/// Without this, `find` would race the crawler with one request per folder.
+const MAX_SUBTREES_WAIT: Duration = Duration::from_millis(500);
 
 type ChangeListener = Box<dyn Fn(&[CatalogChange]) + Send + Sync>;
 
@@ -42,6 +45,8 @@ pub struct Mirror {
     pub(super) single_flight: SingleFlight,
     /// Serializes pushing changes and reading the feed.
     pub(super) server_request_lock: Mutex<()>,
+    /// Held while subtrees are being loaded.
+    pub(super) subtrees_lock: Mutex<()>,
     /// Set while the last claim of outbox entries is not yet durable. Entries are claimed, and thus frozen,
     /// just before they are sent.
     pub(super) is_claim_volatile: AtomicBool,
@@ -81,6 +86,7 @@ impl Mirror {
             now,
             single_flight: SingleFlight::default(),
             server_request_lock: Mutex::new(()),
+            subtrees_lock: Mutex::new(()),
             is_claim_volatile: AtomicBool::new(false),
             reconcile_queue: Mutex::default(),
             conflict_count: Mutex::default(),
@@ -314,6 +320,9 @@ impl Catalog for Mirror {
                 listed.len() == limit && listed.last().is_none_or(|last| coverage.covers(&last.name));
             if coverage == KnownEntries::All || is_complete {
                 return Ok(listed);
+            }
+            if coverage == KnownEntries::Nothing {
+                drop(self.subtrees_lock.try_lock_for(MAX_SUBTREES_WAIT));
             }
             let fetched = self.query(
                 parent,

@@ -26,6 +26,7 @@ impl Mirror {
         // The feed has to wait. The mirror ignores changes in folders that it does not know yet, and would
         // then store their older state from the response.
         let _request_guard = self.server_request_lock.lock();
+        let _subtrees_guard = self.subtrees_lock.lock();
         let tree = self.origin.tree(folders)?;
         for (folder, page) in tree.folders {
             self.store_first_page(folder, page)?;
