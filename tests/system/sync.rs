@@ -228,7 +228,8 @@ fn corrupted_data_never_becomes_a_file() {
     let proxy = Proxy::start(server.address());
     let device = Device::new(proxy.address());
     device.sync(&[]);
-    let content = "0123456789".repeat(20_000);
+    // The proxy corrupts only long responses, so the content must not compress too well.
+    let content = larder_core::hex::encode(&larder_testkit::Random::seeded().bytes(100_000));
     server.client().ok("PUT", &format!("{DAV}/a"), &[], content.as_bytes());
     proxy.corrupt_content(true);
     let output = device.run(&[]);

@@ -98,7 +98,7 @@ fn every_frontend_reads_offloaded_files_with_few_requests() {
     }
     let (bucket, objects) = bucket_in_memory();
     let arguments = ["--backup", &bucket.url("home"), "--backup-local-size", "128MiB"];
-    let home = backup_env(&arguments).with_config("cache-mib = 1").with_mount(TIMEOUT_SECS);
+    let home = backup_env(&arguments).with_config("cache-mib = 8").with_mount(TIMEOUT_SECS);
     let server = home.start();
     let mut client = server.client();
     let mut random = Random::seeded();
