@@ -93,6 +93,22 @@ fn complete_chunks_of_a_broken_body_are_stored() {
 }
 
 #[test]
+fn concurrent_uploads_are_stored_before_their_responses() {
+    let world = World::new();
+    let ed = world.device("ed");
+    let data = random(3 * (6 << 20));
+    std::thread::scope(|scope| {
+        for part in data.chunks(6 << 20) {
+            scope.spawn(|| {
+                let ids: Vec<ChunkId> = part.chunks(64 << 10).map(ChunkId::from_body).collect();
+                assert_eq!(upload(&world, &ed, &frame_chunks(part.chunks(64 << 10))).body, encode_ids(&ids));
+                assert!(missing(&world, &ed, &ids).is_empty());
+            });
+        }
+    });
+}
+
+#[test]
 fn limits_apply_to_the_uncompressed_size() {
     let world = World::new();
     let ann = world.device("ann");

@@ -1,7 +1,8 @@
 //! Tests copying online-only files within a mount.
 
-use crate::support::process;
-use crate::support::world::{Device, World};
+use crate::support::server::TestEnv;
+use crate::support::world::{Device, World, publish};
+use crate::support::{eventually, process};
 use std::fs;
 
 /// Large enough that the manifest needs a page.
@@ -61,4 +62,23 @@ fn copy_downloads_its_content_while_uploads_are_paused() {
     device.env.run(&["resume", "--up"], 60).ok();
     device.push();
     world.shut_down(vec![device]);
+}
+
+#[test]
+fn copy_of_a_published_file_does_not_rely_on_the_servers_cache() {
+    let Some(world) = World::new() else { return };
+    let host = TestEnv::new();
+    host.log_in(world.server().address());
+    let folder = host.path("folder");
+    fs::create_dir(&folder).expect("the folder is created");
+    let content = world.random_bytes(1 << 20);
+    fs::write(folder.join("film"), &content).expect("the file is written");
+    let _process = publish(&host, &folder);
+    let get = || world.server().client().send("GET", "/dav/home/shared/film", &[], b"");
+    assert!(eventually(|| get().is_ok_and(|response| response.body == content)));
+
+    let device = world.device();
+    let [from, to] = ["shared/film", "copy"].map(|name| device.path(name).display().to_string());
+    process::ok("cp", &[&from, &to], 120);
+    assert!(eventually(|| device.env.json(&["status", &to], 30)["local_bytes"] == content.len()));
 }
