@@ -5,8 +5,8 @@
 //! correct guess earns four times its size. The window therefore grows only while guesses are used, and a
 //! program that reads at random transfers about twice what it needs.
 //!
-//! Guesses resemble what the run has read. They are inside the smallest folder that contains all of its reads,
-//! have one of the same extensions, and are large only if the run has read a large file.
+//! Guesses resemble what the run has read. They are inside the smallest folder that contains all of its
+//! reads, have one of the same extensions, and are large only if the run has read a large file.
 //!
 //! [`ReadAhead`](crate::ReadAhead) does the same job within a file. See
 //! `docs/decisions/0655-prefetch-across-files.md`.
@@ -74,8 +74,9 @@ impl ReadProgress {
     /// Records a read of `bytes` from a file of `size_bytes`. `is_remote` is true if the read needed data
     /// from the server, whether prefetched or not.
     ///
-    /// Returns true once, when the file should be passed to [`TreePrefetch::record_read`]. A large file counts
-    /// only after half of it was read, so that a program that reads only headers triggers no prefetching.
+    /// Returns true once, when the file should be passed to [`TreePrefetch::record_read`]. A large file
+    /// counts only after half of it was read, so that a program that reads only headers triggers no
+    /// prefetching.
     pub fn record(&mut self, bytes: u64, size_bytes: u64, is_remote: bool) -> bool {
         self.read_bytes += bytes;
         self.is_remote |= is_remote;

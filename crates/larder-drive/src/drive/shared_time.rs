@@ -112,8 +112,8 @@ impl SharedTime {
         if is_recent { Ok(()) } else { self.store() }
     }
 
-    /// Stores known time, unless the stored value is recent enough for a reboot, and uptime alone leads from it
-    /// to the current value.
+    /// Stores known time, unless the stored value is recent enough for a reboot, and uptime alone leads from
+    /// it to the current value.
     pub(super) fn store_if_needed(&self) -> Result<()> {
         let current = self.state.lock().known_time;
         let can_wait = TimeRecord::load(&*self.catalog, &self.clock)?.is_some_and(|record| {

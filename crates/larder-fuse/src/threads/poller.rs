@@ -1,4 +1,5 @@
-//! Polls for the next request after a reply, because waking an idle core can cost more than handling a request.
+//! Polls for the next request after a reply, because waking an idle core can cost more than handling a
+//! request.
 //!
 //! See `docs/decisions/0681-poll-after-a-reply.md`.
 
@@ -10,7 +11,8 @@ use std::time::Duration;
 
 /// How long a thread polls before it goes to sleep.
 const POLL_WINDOW: Duration = Duration::from_micros(100);
-/// Replies that are further apart than this are not followed by polling, because a wakeup adds little to them.
+/// Replies that are further apart than this are not followed by polling, because a wakeup adds little to
+/// them.
 const MAX_REPLY_GAP: Duration = Duration::from_millis(1);
 /// A poll that takes this long has lost its core to another thread for a time slice.
 const BUSY_THRESHOLD: Duration = Duration::from_millis(1);

@@ -46,8 +46,8 @@ impl RequestBudget {
         in_flight_bytes < self.bytes
     }
 
-    /// Returns the size at which a call for several files is full. An application that opens one of these files
-    /// has to wait for those before it.
+    /// Returns the size at which a call for several files is full. An application that opens one of these
+    /// files has to wait for those before it.
     pub(super) fn max_shared_call_bytes(&self) -> u64 {
         self.bytes / 4
     }

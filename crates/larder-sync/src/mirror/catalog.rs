@@ -28,8 +28,8 @@ use std::time::Duration;
 
 /// Entries per request.
 const PAGE_SIZE: usize = 1024;
-/// How long the first listing of a folder waits for subtrees that are being loaded, which probably include it.
-/// Without this, `find` would race the crawler with one request per folder.
+/// How long the first listing of a folder waits for subtrees that are being loaded, which probably include
+/// it. Without this, `find` would race the crawler with one request per folder.
 const MAX_SUBTREES_WAIT: Duration = Duration::from_millis(500);
 
 type ChangeListener = Box<dyn Fn(&[CatalogChange]) + Send + Sync>;
