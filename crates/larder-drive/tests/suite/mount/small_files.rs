@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 const FILE_BYTES: usize = 1000;
 
+#[expect(clippy::disallowed_methods, reason = "polls a condition, with a deadline")]
 fn wait_until(expectation: &str, is_met: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !is_met() {
