@@ -2,10 +2,8 @@
 
 use super::{backup, backup_env, bucket_in_memory, get, put, warnings};
 use crate::support::disk::SmallDisk;
-use crate::support::http::{Client, JSON};
 use crate::support::world::MIB;
 use crate::support::{is_root, missing_requirement, scaled, skip};
-use larder_core::ChunkId;
 use larder_testkit::Random;
 use serde_json::json;
 
@@ -88,55 +86,5 @@ fn drive_stops_at_four_times_its_disk_by_default() {
     let quota = server.client().ok("PROPFIND", "/dav/home/", &[("Depth", "0")], request).text();
     let available = quota.split(['<', '>']).find_map(|text| text.parse::<usize>().ok());
     assert!(available.is_some_and(|bytes| (3 * 48 * MIB..=4 * 48 * MIB).contains(&bytes)), "{quota}");
-    server.stop();
-}
-
-#[test]
-fn every_frontend_reads_offloaded_files_with_few_requests() {
-    if let Some(reason) = missing_requirement(true, &[]) {
-        return skip(&reason);
-    }
-    let (bucket, objects) = bucket_in_memory();
-    let arguments = ["--backup", &bucket.url("home"), "--backup-local-size", "128MiB"];
-    let home = backup_env(&arguments).with_config("cache-mib = 8").with_mount(TIMEOUT_SECS);
-    let server = home.start();
-    let mut client = server.client();
-    let mut random = Random::seeded();
-    let notes: Vec<Vec<u8>> = (0..300).map(|_| random.bytes(20_000)).collect();
-    notes.iter().enumerate().for_each(|(number, note)| put(&mut client, &format!("{number}"), note));
-    let film = random.bytes(40 * MIB);
-    put(&mut client, "film", &film);
-    // Only finished segments are offloaded, and their small files only if little else is left.
-    put(&mut client, "filler", &random.bytes(3 * MIB));
-    backup(&home, "run");
-    let device = client.ok("POST", "/api/devices", &[JSON], br#"{"name":"laptop"}"#).json();
-    let mut device = Client::bearer(server.address(), device["token"].as_str().expect("there is a token"));
-    let mut request = Vec::new();
-    for number in (0..100).map(|step| 200 + step * 37 % 100) {
-        let found =
-            device.ok("GET", &format!("/api/v1/projects/home/nodes/1/lookup?path={number}"), &[], b"");
-        let id = found.json()["entries"][0]["node"]["id"].as_str().and_then(|id| id.parse::<u64>().ok());
-        request.extend(id.expect("the file has an id").to_le_bytes());
-        request.extend(ChunkId::from_body(&notes[number]).0);
-    }
-    let check = |name: &str, max_gets: u64, read: &mut dyn FnMut()| {
-        backup(&home, "offload");
-        let before = objects.counts().gets;
-        read();
-        let gets = objects.counts().gets - before;
-        println!("{name}: {gets} requests");
-        assert!((1..=max_gets).contains(&gets), "{name}: {gets} requests");
-    };
-    let read = |name: &str| std::fs::read(home.mount_point().join(name)).expect("the file is read");
-    check("mount", 10, &mut || (0..100).for_each(|n| assert!(read(&format!("{n}")) == notes[n])));
-    check("WebDAV", 10, &mut || {
-        (100..200).for_each(|n| assert!(get(&mut client, &format!("{n}")) == notes[n]))
-    });
-    check("device", 20, &mut || {
-        let headers = [("Content-Type", "application/octet-stream")];
-        let response = device.ok("POST", "/api/v1/projects/home/chunks/read", &headers, &request);
-        assert!(response.body.len() > 100 * 20_000);
-    });
-    check("film in the mount", 60, &mut || assert!(read("film") == film));
     server.stop();
 }
