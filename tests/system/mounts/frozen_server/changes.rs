@@ -79,6 +79,8 @@ fn blocked_creates_do_not_delay_a_listing() {
         world.send("COPY", "z", &[("Destination", &format!("/dav/home/y{number}"))]);
         world.send("MOVE", &format!("y{number}"), &[("Destination", &format!("/dav/home/z/y{number}"))]);
     }
+    // Keep the crawler from listing the folders before the server is frozen.
+    world.proxy.drop_requests_to(Some("/tree"));
     let device = world.mount();
     let mount = world.device.mount_point();
     let mount_arg = mount.display().to_string();
