@@ -86,6 +86,11 @@ pub trait ChunkStore: Send + Sync {
         false
     }
 
+    /// Returns true if [`ChunkStore::get`] would have to download chunk `id` from the backup.
+    fn is_offloaded(&self, _id: &ChunkId) -> bool {
+        false
+    }
+
     /// Fetches the offloaded chunks among `ids` in the background, then calls `on_done`. If none are
     /// offloaded, returns `on_done` without calling it.
     fn fetch(&self, _ids: &[ChunkId], on_done: FetchCallback) -> Option<FetchCallback> {

@@ -90,6 +90,10 @@ impl ChunkStore for CachedChunks {
         self.chunks.has_offloaded()
     }
 
+    fn is_offloaded(&self, id: &ChunkId) -> bool {
+        self.chunks.is_offloaded(id)
+    }
+
     fn fetch(&self, ids: &[ChunkId], on_done: FetchCallback) -> Option<FetchCallback> {
         self.chunks.fetch(ids, on_done)
     }

@@ -294,9 +294,9 @@ pub(super) fn read_extent(
 pub(super) fn read_next_block(
     cursor: &mut ManifestCursor,
     offset: u64,
-    chunks: &dyn ChunkStore,
+    get: impl Fn(&ChunkId) -> Result<Bytes>,
 ) -> Result<Option<Bytes>> {
-    let read = |id: &ChunkId| chunks.get(id).map(Some);
+    let read = |id: &ChunkId| get(id).map(Some);
     let Some(located) = cursor.locate(offset, read)?.map(ManifestEntry::located) else { return Ok(None) };
     let bytes = read_extent(located, offset, u64::MAX, |id, _| read(id))?;
     bytes.map(Some).ok_or_else(|| Error::corrupt("a part of the content is empty"))

@@ -250,7 +250,7 @@ impl FinalizedUpload {
     pub fn read(&self, mut visit: impl FnMut(&[u8])) -> Result<()> {
         let mut cursor = ManifestCursor::new(&self.root)?;
         let mut offset = 0;
-        while let Some(bytes) = read_next_block(&mut cursor, offset, self.drive.chunks())? {
+        while let Some(bytes) = read_next_block(&mut cursor, offset, |id| self.drive.chunks().get(id))? {
             visit(&bytes);
             offset += bytes.len() as u64;
         }

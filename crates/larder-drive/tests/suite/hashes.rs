@@ -8,7 +8,9 @@ use larder_store::catalog::{NewNode, RawTable, Unlink};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{ChunkStore, Durability, KvCatalog, Op};
 use larder_testkit::Random;
+use larder_testkit::faulty::{Faults, Faulty};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 const ROOT: NodeId = NodeId::ROOT;
 const MIB: usize = 1 << 20;
@@ -230,4 +232,25 @@ fn background_hashing_skips_huge_files() {
         server.hash_all();
         assert_eq!((server.hash("film"), server.hash("long")), (Some(ChunkId::from_body(&video)), None));
     }
+}
+
+#[test]
+fn offloaded_files_are_hashed_only_on_request() {
+    let mut server = Server::new();
+    let faults = Faults::default();
+    faults.is_offloaded.store(true, Ordering::Relaxed);
+    let catalog = KvCatalog::open(MemoryKv::default(), server.clock.now(), (0, 0));
+    let deps = DriveDeps {
+        chunks: Arc::new(Faulty::new(MemoryChunks::default(), faults)),
+        catalog: Arc::new(catalog.expect("the catalog opens")),
+        clock: server.clock.clone(),
+        random: |bytes| bytes.fill(7),
+    };
+    server.drive = Drive::open(deps, DriveSettings::default()).expect("the drive opens");
+    let content = Random::new(1).bytes(2 * MIB);
+    server.put("video", &content);
+    server.hash_all();
+    assert_eq!(server.hash("video"), None);
+    let hash = server.drive.hashes().compute(&server.manifest_root("video")).expect("the file is readable");
+    assert_eq!(hash, Some(ChunkId::from_body(&content)));
 }

@@ -476,6 +476,10 @@ impl ChunkStore for LogStore {
         self.backup.as_ref().is_some_and(LogBackup::has_offloaded)
     }
 
+    fn is_offloaded(&self, id: &ChunkId) -> bool {
+        self.backup.as_ref().is_some_and(|backup| backup.is_offloaded(id))
+    }
+
     fn fetch(&self, ids: &[ChunkId], on_done: FetchCallback) -> Option<FetchCallback> {
         match &self.backup {
             Some(backup) => backup.fetch(ids, on_done),

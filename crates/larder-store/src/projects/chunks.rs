@@ -65,6 +65,10 @@ impl<C: ChunkStore> ChunkStore for ProjectChunks<C> {
         self.shared().has_offloaded()
     }
 
+    fn is_offloaded(&self, id: &ChunkId) -> bool {
+        self.shared().is_offloaded(id)
+    }
+
     fn fetch(&self, ids: &[ChunkId], on_done: FetchCallback) -> Option<FetchCallback> {
         self.shared().fetch(ids, on_done)
     }

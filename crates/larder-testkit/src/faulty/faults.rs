@@ -4,7 +4,7 @@
 use larder_core::{Error, ErrorKind, Result};
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The calls that can be made to fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +40,8 @@ pub struct Faults {
     rules: Arc<Mutex<Vec<Rule>>>,
     /// The count that [`Faults::items_read`] returns.
     items_read: Arc<AtomicU64>,
+    /// While true, the store reports every chunk as offloaded.
+    pub is_offloaded: Arc<AtomicBool>,
     pub(super) after_outbox_read: Arc<OneShotHook>,
     pub(super) before_commit: Arc<OneShotHook>,
 }

@@ -19,6 +19,7 @@ use larder_store::chunks::{ChunkStore, Lease, PutOutcome};
 use larder_store::kv::KeyValue;
 use larder_store::kv_catalog::{ApplyOps, Transactional, TxnHooks};
 use larder_store::locks::LockTable;
+use std::sync::atomic::Ordering;
 
 /// A store or catalog with injected faults.
 pub struct Faulty<S> {
@@ -69,6 +70,10 @@ impl<S: ChunkStore> ChunkStore for Faulty<S> {
 
     fn prefetch(&self, ids: &[ChunkId]) {
         self.inner.prefetch(ids);
+    }
+
+    fn is_offloaded(&self, id: &ChunkId) -> bool {
+        self.faults.is_offloaded.load(Ordering::Relaxed) || self.inner.is_offloaded(id)
     }
 
     fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome> {

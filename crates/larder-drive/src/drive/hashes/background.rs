@@ -7,7 +7,7 @@ use super::backlog::{HashBacklog, should_hash};
 use super::content_hasher::ContentHasher;
 use super::{Hashes, commit, store_hash_op};
 use crate::{Clock, DriveDeps};
-use larder_core::Result;
+use larder_core::{ChunkId, Error, ErrorKind, Result};
 use larder_store::{Catalog, ChunkStore};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -93,8 +93,8 @@ impl Project {
                 }
             }
         }
-        // Hashing can fail because the content is device-hosted, deleted or damaged. The backlog's next pass
-        // over all nodes will retry it.
+        // Hashing can fail because the content is device-hosted, offloaded, deleted or damaged. The backlog's
+        // next pass over all nodes will retry it.
         if let Err(error) = self.hash(&*catalog, &*chunks) {
             tracing::debug!(%error, "failed to hash content");
         }
@@ -112,9 +112,16 @@ impl Project {
             }
             return Ok(());
         };
+        // Downloads from the backup cost money, so offloaded files are hashed only on request.
+        let get_local = |id: &ChunkId| {
+            if chunks.is_offloaded(id) {
+                return Err(Error::new(ErrorKind::Unavailable, "the content is offloaded"));
+            }
+            chunks.get(id)
+        };
         let deadline = Instant::now() + TIME_SLICE;
         while Instant::now() < deadline {
-            if let Some(hash) = hasher.step(chunks)? {
+            if let Some(hash) = hasher.step(get_local)? {
                 return commit(catalog, self.clock.now(), Vec::from_iter(store_hash_op(&hasher.root, hash)));
             }
         }

@@ -2,8 +2,8 @@
 //! immediately.
 
 use crate::drive::content::read_next_block;
+use bytes::Bytes;
 use larder_core::{ChunkId, ManifestCursor, ManifestRoot, Result};
-use larder_store::ChunkStore;
 
 /// Maximum size in bytes of a file that can be hashed. Mounts have the same limit. A short manifest can
 /// repeat one chunk so often that the file would take weeks to read.
@@ -36,9 +36,9 @@ impl ContentHasher {
     /// Hashes up to 1 MiB more, and returns the hash once the end is reached. Holes need no I/O.
     ///
     /// # Errors
-    /// `NotFound` if part of the content is not available locally; `Corrupt`; disk errors.
-    pub(super) fn step(&mut self, chunks: &dyn ChunkStore) -> Result<Option<ChunkId>> {
-        let Some(bytes) = read_next_block(&mut self.cursor, self.hasher.count(), chunks)? else {
+    /// `Corrupt`; any error from `get`, which reads a chunk.
+    pub(super) fn step(&mut self, get: impl Fn(&ChunkId) -> Result<Bytes>) -> Result<Option<ChunkId>> {
+        let Some(bytes) = read_next_block(&mut self.cursor, self.hasher.count(), get)? else {
             return Ok(Some(ChunkId(*self.hasher.finalize().as_bytes())));
         };
         self.hasher.update(&bytes);

@@ -112,7 +112,7 @@ impl Hashes {
         let mut hasher = resumed.map_or_else(|| ContentHasher::new(root), Ok)?;
         let deadline = Instant::now() + REQUEST_TIME_LIMIT;
         while Instant::now() < deadline && stop::check().is_ok() {
-            let hash = match hasher.step(&*self.deps.chunks) {
+            let hash = match hasher.step(|id| self.deps.chunks.get(id)) {
                 Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Corrupt) => {
                     return self.get(root);
                 }
@@ -143,7 +143,7 @@ impl Hashes {
         let deadline = Instant::now() + REQUEST_TIME_LIMIT;
         while Instant::now() < deadline {
             stop::check()?;
-            match read_next_block(&mut cursor, done_bytes, &*self.deps.chunks) {
+            match read_next_block(&mut cursor, done_bytes, |id| self.deps.chunks.get(id)) {
                 Ok(Some(bytes)) => {
                     visit(&bytes);
                     done_bytes += bytes.len() as u64;

@@ -111,7 +111,7 @@ impl Fetcher {
 
     /// Returns the offloaded chunks among `ids`. Index errors are ignored here, because the read itself will
     /// report them.
-    fn offloaded(&self, ids: &[ChunkId]) -> Run {
+    pub(super) fn offloaded(&self, ids: &[ChunkId]) -> Run {
         let engine = &self.context.engine;
         let located = ids.iter().filter_map(|id| Some((*id, engine.location(id).ok().flatten()?)));
         located.filter(|(_, at)| engine.segments.is_offloaded(at.position, at.stored_len)).collect()

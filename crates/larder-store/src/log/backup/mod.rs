@@ -484,6 +484,11 @@ impl LogBackup {
         self.context.remote.local().has_holes
     }
 
+    /// See [`crate::ChunkStore::is_offloaded`].
+    pub(super) fn is_offloaded(&self, id: &ChunkId) -> bool {
+        self.has_offloaded() && !self.fetcher.offloaded(&[*id]).is_empty()
+    }
+
     /// See [`crate::ChunkStore::fetch`].
     pub(super) fn fetch(&self, ids: &[ChunkId], on_done: FetchCallback) -> Option<FetchCallback> {
         if self.has_offloaded() { self.fetcher.fetch(ids, on_done) } else { Some(on_done) }
