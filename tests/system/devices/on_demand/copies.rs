@@ -1,5 +1,6 @@
 //! Tests copying online-only files within a mount.
 
+use crate::support::http::JSON;
 use crate::support::server::TestEnv;
 use crate::support::world::{Device, World, publish};
 use crate::support::{eventually, process};
@@ -8,17 +9,17 @@ use std::fs;
 /// Large enough that the manifest needs a page.
 const FILE_BYTES: usize = 24 << 20;
 
-/// Returns a device that has not read the file `film`, and the file's content.
+/// Returns a device that has not read the file `video`, and the file's content.
 fn cold_device(world: &World) -> (Device, Vec<u8>) {
     let content = world.random_bytes(FILE_BYTES);
-    world.server().client().ok("PUT", "/dav/home/film", &[], &content);
+    world.server().client().ok("PUT", "/dav/home/video", &[], &content);
     (world.device(), content)
 }
 
-/// Copies `film` with cp(1), and returns the number of bytes that the device has received meanwhile.
+/// Copies `video` with cp(1), and returns the number of bytes that the device has received meanwhile.
 fn copy(world: &World, device: &Device) -> u64 {
     let before = world.proxy.bytes_to_devices();
-    let [from, to] = ["film", "copy"].map(|name| device.path(name).display().to_string());
+    let [from, to] = ["video", "copy"].map(|name| device.path(name).display().to_string());
     process::ok("cp", &[&from, &to], 120);
     world.proxy.bytes_to_devices() - before
 }
@@ -41,8 +42,8 @@ fn unpushed_copy_survives_a_crash_and_the_deletion_of_its_source() {
     let (mut device, content) = cold_device(&world);
     world.proxy.drop_requests_to(Some("/commits"));
     assert!(copy(&world, &device) < 64 << 10);
-    fs::remove_file(device.path("film")).expect("the source is removed");
-    world.server().client().ok("DELETE", "/dav/home/film", &[], b"");
+    fs::remove_file(device.path("video")).expect("the source is removed");
+    world.server().client().ok("DELETE", "/dav/home/video", &[], b"");
     device.kill();
     device.mount(&world);
     assert!(device.read("copy") == content);
@@ -65,6 +66,15 @@ fn copy_downloads_its_content_while_uploads_are_paused() {
 }
 
 #[test]
+fn copy_downloads_its_content_if_it_exceeds_the_quota() {
+    let Some(world) = World::new() else { return };
+    let (device, _) = cold_device(&world);
+    let quota = format!(r#"{{"quota":{}}}"#, FILE_BYTES * 3 / 2);
+    world.server().client().ok("PATCH", "/api/projects/home", &[JSON], quota.as_bytes());
+    assert!(copy(&world, &device) >= FILE_BYTES as u64);
+}
+
+#[test]
 fn copy_of_a_published_file_does_not_rely_on_the_servers_cache() {
     let Some(world) = World::new() else { return };
     let host = TestEnv::new();
@@ -72,13 +82,13 @@ fn copy_of_a_published_file_does_not_rely_on_the_servers_cache() {
     let folder = host.path("folder");
     fs::create_dir(&folder).expect("the folder is created");
     let content = world.random_bytes(1 << 20);
-    fs::write(folder.join("film"), &content).expect("the file is written");
+    fs::write(folder.join("video"), &content).expect("the file is written");
     let _process = publish(&host, &folder);
-    let get = || world.server().client().send("GET", "/dav/home/shared/film", &[], b"");
+    let get = || world.server().client().send("GET", "/dav/home/shared/video", &[], b"");
     assert!(eventually(|| get().is_ok_and(|response| response.body == content)));
 
     let device = world.device();
-    let [from, to] = ["shared/film", "copy"].map(|name| device.path(name).display().to_string());
+    let [from, to] = ["shared/video", "copy"].map(|name| device.path(name).display().to_string());
     process::ok("cp", &[&from, &to], 120);
     assert!(eventually(|| device.env.json(&["status", &to], 30)["local_bytes"] == content.len()));
 }

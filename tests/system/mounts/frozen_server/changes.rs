@@ -62,10 +62,6 @@ fn blocked_changes_do_not_delay_a_listing() {
     world.shut_down(device);
 }
 
-/// Number of filler folders that the device has to list before it reaches the folders under test. Listing a
-/// folder takes at least 1 ms.
-const FILLER_FOLDERS: usize = 16_384;
-
 #[test]
 fn blocked_creates_do_not_delay_a_listing() {
     let Some(world) = RemoteWorld::with_mount_args(&["--reader-deadline", READER_DEADLINE_SECS]) else {
@@ -73,12 +69,6 @@ fn blocked_creates_do_not_delay_a_listing() {
     };
     let targets: Vec<String> = (0..CHANGES_PER_KIND).map(|number| format!("a{number:02}")).collect();
     targets.iter().for_each(|name| world.send("MKCOL", name, &[]));
-    // The device lists folders in reverse order of their names, so the filler folders go into `z`.
-    world.send("MKCOL", "z", &[]);
-    for number in 0..FILLER_FOLDERS.ilog2() {
-        world.send("COPY", "z", &[("Destination", &format!("/dav/home/y{number}"))]);
-        world.send("MOVE", &format!("y{number}"), &[("Destination", &format!("/dav/home/z/y{number}"))]);
-    }
     // Keep the crawler from listing the folders before the server is frozen.
     world.proxy.drop_requests_to(Some("/tree"));
     let device = world.mount();

@@ -118,3 +118,19 @@ fn stale_subtrees_do_not_undo_newer_lookups_and_listings() {
         assert_eq!(tree(&*mirror), tree(&server.catalog));
     }
 }
+
+#[test]
+fn first_listing_waits_for_subtrees_that_are_being_loaded() {
+    let server = Server::new();
+    let mirror = Arc::new(new_mirror(&server));
+    let reader = mirror.clone();
+    let (sender, waited) = std::sync::mpsc::channel();
+    // The response cannot arrive while the hook runs, so the listing waits for as long as it is allowed to.
+    *server.after_listing.lock() = Some(Box::new(move |_: &Server| {
+        let started = std::time::Instant::now();
+        reader.list(ROOT, None, 9).expect("the folder is listed");
+        sender.send(started.elapsed()).expect("the test is waiting");
+    }));
+    mirror.load_subtrees(&[ROOT]).expect("the tree is listed");
+    assert!(waited.try_recv().expect("the hook has run").as_millis() >= 500);
+}
