@@ -3,7 +3,7 @@
 /// The bit of a 32-bit field that marks the data after it as compressed.
 pub(crate) const COMPRESSED_BIT: u32 = 1 << 31;
 
-/// The start of a frame. Lengths are those of the payload in bytes, and must be checked by the receiver.
+/// The start of a frame. Payload lengths are in bytes, and must be checked by the receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameHeader {
     /// The chunk is unavailable, and there is no payload.

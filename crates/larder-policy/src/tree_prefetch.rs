@@ -126,7 +126,7 @@ impl TreePrefetch {
     }
 }
 
-/// A series of related reads by one program. All sizes are those of [`cost`].
+/// A series of related reads by one program. All sizes are measured by [`cost`].
 #[derive(Default)]
 struct Run {
     /// The path of the last file read.
