@@ -112,6 +112,11 @@ impl NameBlock {
         self.folded.append(&next.folded);
     }
 
+    /// Returns true if the name at this position contains all of the normalized `words`.
+    pub(super) fn contains_all(&self, index: usize, words: &[Finder<'_>]) -> bool {
+        words.iter().all(|word| word.find(self.folded.get(index)).is_some())
+    }
+
     /// Iterates over the indexes, starting at `from`, of the names that contain the normalized `text`.
     pub(super) fn find(&self, text: &Finder<'_>, from: usize) -> impl Iterator<Item = usize> {
         let mut offset = self.folded.start(from);

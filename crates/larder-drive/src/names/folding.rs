@@ -1,12 +1,12 @@
-//! Case and accent folding for search. Names and queries go through the same function. Its output is never
-//! persisted, so it can change without a store format change.
+//! Case and accent folding for search and sorting. Names and queries go through the same function. Its output
+//! is never persisted, so it can change without a store format change.
 
 use unicode_normalization::UnicodeNormalization;
 use unicode_normalization::char::canonical_combining_class;
 
 /// Folds the case and strips the accents of a name or query. Folding a substring yields a substring of the
 /// folded whole.
-pub(super) fn folded(name: &[u8]) -> Vec<u8> {
+pub(crate) fn folded(name: &[u8]) -> Vec<u8> {
     if name.is_ascii() {
         return name.to_ascii_lowercase();
     }

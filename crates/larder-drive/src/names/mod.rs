@@ -10,14 +10,16 @@
 //! See `docs/decisions/0260-in-memory-name-search.md`.
 
 mod block;
+mod clutter;
 mod folding;
 mod memory;
 mod sorted;
 
+pub use clutter::is_clutter;
+pub(crate) use folding::folded;
 pub(crate) use memory::SearchMemory;
 
 use crate::events::changes_after;
-use folding::folded;
 use larder_core::{Error, ErrorKind, Location, Result, stop};
 use larder_store::catalog::{Cursor, PAGE_SIZE};
 use larder_store::{Catalog, CatalogChange};
@@ -72,8 +74,8 @@ impl NameIndex {
         Arc::new(Self { catalog, memory, state: Mutex::default(), size_bytes: AtomicUsize::new(0) })
     }
 
-    /// Returns up to `limit` names that contain `text`, starting after `after` and ordered by folder and name
-    /// bytes. Reflects every commit that finished before this call.
+    /// Returns up to `limit` names that contain every word of `text`, starting after `after` and ordered by
+    /// folder and name bytes. Reflects every commit that finished before this call.
     ///
     /// # Errors
     /// `Unsupported` on a device, or if there are too many names; `Unavailable` if other projects need the

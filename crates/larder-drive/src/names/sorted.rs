@@ -5,6 +5,10 @@ use super::block::NameBlock;
 use super::folding::folded;
 use larder_core::Location;
 use memchr::memmem::Finder;
+use std::cmp::Reverse;
+
+/// Maximum number of words in a query. Further words are ignored.
+const MAX_WORDS: usize = 16;
 
 /// A set of names.
 #[derive(Default)]
@@ -76,14 +80,18 @@ impl SortedNames {
         }
     }
 
-    /// Returns up to `limit` names that contain the normalized `text`, starting after `after`.
+    /// Returns up to `limit` names that contain every word of the normalized `text`, starting after `after`.
     pub(super) fn find(&self, text: &[u8], after: Option<&Location>, limit: usize) -> Vec<Location> {
         let mut found = Vec::new();
         // Zero bytes separate the names, so a query that contains one cannot match any name.
         if text.contains(&0) {
             return found;
         }
-        let finder = Finder::new(text);
+        let words = text.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+        let mut words: Vec<Finder<'_>> = words.take(MAX_WORDS).map(Finder::new).collect();
+        // Scan for the longest word, which is probably the rarest, and check only its matches for the others.
+        words.sort_by_key(|word| Reverse(word.needle().len()));
+        let longest = if words.is_empty() { Finder::new("") } else { words.remove(0) };
         let first = after.map_or(0, |after| self.block_index(after));
         let mut from = match (after, self.blocks.get(first)) {
             (Some(after), Some(block)) => {
@@ -93,7 +101,8 @@ impl SortedNames {
         };
         for block in self.blocks.iter().skip(first) {
             let room = limit - found.len();
-            found.extend(block.find(&finder, from).take(room).map(|position| block.location(position)));
+            let matches = block.find(&longest, from).filter(|position| block.contains_all(*position, &words));
+            found.extend(matches.take(room).map(|position| block.location(position)));
             if found.len() == limit {
                 break;
             }

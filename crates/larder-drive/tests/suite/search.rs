@@ -25,8 +25,16 @@ static NAMES: [(&str, &str); 7] = [
     ("e\u{301}", "e"),
 ];
 /// Search queries with their folded forms.
-static QUERIES: [(&str, &str); 6] =
-    [("A", "a"), ("\u{e4}B", "ab"), ("\u{df}", "ss"), ("E 1", "e 1"), ("\u{e9}", "e"), ("x", "x")];
+static QUERIES: [(&str, &str); 8] = [
+    ("A", "a"),
+    ("\u{e4}B", "ab"),
+    ("\u{df}", "ss"),
+    ("E 1", "e 1"),
+    ("\u{e9}", "e"),
+    ("x", "x"),
+    (" 1\u{3000} STR", "1 str"),
+    ("b a", "b a"),
+];
 
 struct Fixture {
     drive: Arc<Drive>,
@@ -94,7 +102,7 @@ fn create(id: NodeId, parent: NodeId, name: Name, kind: NodeKind) -> Op {
     Op::Create { parent, name, node: Box::new(node) }
 }
 
-/// Returns the sorted paths of all names whose folded form contains `text`.
+/// Returns the sorted paths of all names whose folded form contains every word of `text`.
 fn walk(drive: &Drive, text: &str) -> Vec<String> {
     let mut paths = Vec::new();
     let mut folders = vec![(ROOT, DrivePath::default())];
@@ -103,7 +111,7 @@ fn walk(drive: &Drive, text: &str) -> Vec<String> {
             let name_pair = NAMES.iter().find(|(name, _)| name.as_bytes() == entry.name.as_bytes());
             let (_, folded) = name_pair.expect("one of the names");
             let child_path = path.join(entry.name);
-            if folded.contains(text) {
+            if text.split(' ').all(|word| folded.contains(word)) {
                 paths.push(child_path.to_string());
             }
             if entry.node.is_folder() {

@@ -1,4 +1,4 @@
-//! Finds files and folders across all of a caller's projects: by a substring of their name, by recency, or
+//! Finds files and folders across all of a caller's projects: by words in their name, by recency, or
 //! because the caller has starred them.
 
 use super::{actor, open_named_project, open_project};
@@ -33,7 +33,7 @@ const KINDS: [&str; 5] = ["folder", "image", "video", "audio", "document"];
 
 /// The parameters of a search.
 pub(crate) const PARAMETERS: [Parameter; 5] = [
-    ("q", RequiredText, "The text to search for in names."),
+    ("q", RequiredText, "The words to search for in names, in any order."),
     ("project", Text, "Only search this project."),
     ("kind", OneOf(&KINDS), "Only return entries of this kind."),
     ("changed_since", Time, "Only return entries that changed since this time."),
@@ -101,7 +101,7 @@ fn file_kind(node: &Node, name: Option<&Name>) -> Option<&'static str> {
     is_document.then_some("document")
 }
 
-/// Searches all projects for files and folders whose names contain the query's text.
+/// Searches all projects for files and folders whose names contain every word of the query.
 pub(crate) fn search(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let text = call.param_or_query("q")?;

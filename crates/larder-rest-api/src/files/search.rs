@@ -1,4 +1,4 @@
-//! Searches one project for files and folders by a substring of their name.
+//! Searches one project for files and folders by words in their name.
 
 use super::open_project;
 use crate::call::ApiCall;
@@ -10,7 +10,7 @@ use larder_drive::SearchHit;
 use larder_services::{ProjectAction, RecordPage};
 use larder_store::catalog::RecordCursor;
 
-/// Returns a page of the files and folders whose names contain the text in the query.
+/// Returns a page of the files and folders whose names contain every word of the query.
 pub(crate) fn find(call: &ApiCall) -> HandlerResult {
     let text = call.param_or_query("q")?;
     let handle = open_project(call, ProjectAction::Read)?;

@@ -265,11 +265,11 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
     FOLDER,
     FOLDER.deprecated_path("/api/projects/{project}/files-paginated"),
     Endpoint::new("GET", "/api/projects/{project}/search", READ, search::find)
-        .summary("Finds files and folders by a substring of their name, ignoring case and accents.")
+        .summary("Finds files and folders by words in their name, ignoring case and accents.")
         .query(&[("q", RequiredText, "The text to search for in names.")])
         .lists::<larder_rest_proto::FileEntry>(),
     Endpoint::new("GET", "/api/search", User, cross_project::search)
-        .summary("Finds files and folders in all of the caller's projects by a substring of their name.")
+        .summary("Finds files and folders in all of the caller's projects by words in their name.")
         .query(&cross_project::PARAMETERS)
         .returns::<cross_project::FoundFiles>(200)
         .large_response(),

@@ -5,7 +5,7 @@
 mod recent;
 
 use crate::Tree;
-use crate::names::{NameIndex, SearchMemory};
+use crate::names::{NameIndex, SearchMemory, is_clutter};
 use larder_core::{DrivePath, Location, Name, Node, NodeId, Result, existing, stop};
 use recent::RecentFiles;
 use std::sync::Arc;
@@ -56,8 +56,9 @@ impl Search {
         Self { tree, names: self.names.clone(), recent: self.recent.clone() }
     }
 
-    /// Returns up to `limit` files and folders whose names contain `text`, starting after `after`. Matching
-    /// ignores case and accents. A page may be short or empty even if more results follow.
+    /// Returns up to `limit` files and folders whose names contain every word of `text` in any order, starting
+    /// after `after`. Matching ignores case and accents. [Clutter](is_clutter) is found only if `text` itself
+    /// is such a name. A page may be short or empty even if more results follow.
     ///
     /// The first search in a project loads all names, which takes seconds for a million names.
     ///
@@ -67,6 +68,7 @@ impl Search {
     pub fn by_name(&self, text: &str, after: Option<&Location>, limit: usize) -> Result<SearchPage> {
         let mut page = SearchPage { entries: Vec::new(), next: after.cloned() };
         let mut paths_bytes = 0;
+        let wants_clutter = is_clutter(text.as_bytes());
         // Results are grouped by folder, so each folder's path is computed only once.
         let mut folder: Option<NodeId> = None;
         let mut folder_path: Option<DrivePath> = None;
@@ -83,6 +85,7 @@ impl Search {
                     folder_path = existing(self.tree.path_of(location.0))?;
                 }
                 if let Some(folder_path) = &folder_path
+                    && (wants_clutter || !is_clutter(location.1.as_bytes()))
                     && let Some(node) = existing(self.tree.lookup(location.0, &location.1))?
                 {
                     let path = folder_path.join(location.1.clone());
@@ -111,6 +114,7 @@ impl Search {
             // A file without a path is deleted or hidden from this caller.
             if let Some(node) = existing(self.tree.node(id))?
                 && let Some(path) = existing(self.tree.path_of(id))?
+                && !path.names().last().is_some_and(|name| is_clutter(name.as_bytes()))
             {
                 hits.push(SearchHit { path, node });
             }
