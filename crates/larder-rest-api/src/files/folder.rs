@@ -6,14 +6,14 @@
 
 use super::{open_project, parse_path, past};
 use crate::call::ApiCall;
-use crate::page::{self, MAX_PAGE_TEXT_BYTES, PageRequest, invalid_cursor};
+use crate::page::{self, MAX_PAGE_TEXT_BYTES, PageRequest};
 use crate::parameters::Parameter;
 use crate::parameters::ParameterFormat::{Index, OneOf, Text, Time};
 use crate::reply::{HandlerResult, Reply};
 use crate::values::entry::FileDescriber;
 use larder_api_common::Failure;
-use larder_core::{DrivePath, Error, ErrorKind, Name, Result, Timestamp, name_text, stop};
-use larder_drive::{ListStart, SortBy, SortOrder};
+use larder_core::{DrivePath, Error, ErrorKind, Name, NodeId, Result, Timestamp, name_text, stop};
+use larder_drive::{Drive, ListStart, SortBy, SortOrder, SortedPage};
 use larder_rest_proto::FileEntry;
 use larder_services::ProjectAction;
 use larder_store::DirEntry;
@@ -26,10 +26,10 @@ pub(super) const ENTRY_BYTES: usize = 512;
 
 pub(crate) const PARAMETERS: [Parameter; 9] = [
     ("path", Text, "The folder. Defaults to the project root."),
-    ("sort", OneOf(&["name", "size", "modified_at"]), "The sort key."),
+    ("sort", OneOf(&["name", "size", "modified_at"]), "The sort key. Folders always come first."),
     ("order", OneOf(&["asc", "desc"]), "Ascending or descending."),
     ("offset", Index, "Start at the entry with this zero-based index."),
-    ("from", Text, "Start at the entry with this name, or the next one. Only when sorting by name."),
+    ("from", Text, "Start at this name or name prefix, or at the next file. Only when sorting by name."),
     ("type", OneOf(&["folder"]), "Only list folders."),
     ("at", Time, "The folder as it was at this time."),
     page::PARAMETERS[0],
@@ -126,26 +126,26 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
         Some("folder") => true,
         Some(_) => return Err(Failure::invalid("type", "expected folder")),
     };
-    if at.is_some() || only_folders {
-        return FullScanListing { at, only_folders, order, offset, from }.page(call, &path, max_entries);
-    }
     let handle = open_project(call, ProjectAction::Read)?;
-    let folder = handle.drive.resolve(&path)?;
-    if !folder.is_folder() {
-        return Err(Error::new(ErrorKind::NotADirectory, format!("{path} is not a folder")).into());
-    }
-    let page_request = PageRequest::from_call(call, &format!("{} {sort_by:?} {is_descending}", folder.id))?;
+    let folder = find_folder(&handle.drive, &path, at)?;
+    let page_request = PageRequest::from_call(call, &format!("{folder} {at:?} {only_folders} {order:?}"))?;
     let page_request = page_request.at_most(max_entries);
     let start = match (page_request.after(), offset, &from) {
         (None, None, None) => ListStart::First,
         (Some(after), None, None) => ListStart::After(after),
         (None, Some(index), None) => ListStart::Offset(index),
         (None, None, Some(name)) => ListStart::Name(name),
-        _ => return Err(conflicting_start_error()),
+        _ => return Err(Failure::invalid("offset", "expected only one of offset, from and cursor")),
     };
-    let page = handle.drive.listing().page(folder.id, order, start, page_request.limit())?;
-    let describer = FileDescriber::new(&call.services, &handle, call.require_caller()?);
-    let folder_lock = describer.folder_lock(folder.id)?;
+    let page = if at.is_some() || only_folders {
+        let mut entries = read_all(&handle.drive, folder, at)?;
+        entries.retain(|entry| !only_folders || entry.node.is_folder());
+        SortedPage::from_entries(&entries, order, start, page_request.limit())
+    } else {
+        handle.drive.listing().page(folder, order, start, page_request.limit())?
+    };
+    let describer = FileDescriber::new(&call.services, &handle, call.require_caller()?).at(at);
+    let folder_lock = if at.is_some() { None } else { describer.folder_lock(folder)? };
     let entries = page.items.into_iter();
     let entries =
         entries.map(|entry| describer.child_entry(&path.join(entry.name), &entry.node, folder_lock.as_ref()));
@@ -158,77 +158,38 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     })))
 }
 
-/// The options for a listing that requires reading the whole folder.
-struct FullScanListing {
-    /// The point in time to list. `None` means now.
-    at: Option<Timestamp>,
-    only_folders: bool,
-    order: SortOrder,
-    offset: Option<usize>,
-    from: Option<Name>,
-}
-
-impl FullScanListing {
-    /// Returns a page of up to `max_entries` entries from the folder that is, or was, at `path`.
-    fn page(&self, call: &ApiCall, path: &DrivePath, max_entries: usize) -> HandlerResult {
-        let Self { at, only_folders, order, offset, from } = self;
-        let handle = open_project(call, ProjectAction::Read)?;
-        let drive = &handle.drive;
-        let time = at.unwrap_or_else(|| drive.now());
-        let folder =
-            if at.is_some() { drive.history().folder_at(path, time)? } else { drive.resolve(path)?.id };
-        let mut all_entries = if at.is_some() {
-            drive
-                .history()
-                .entries_at(folder, time)
-                .take(MAX_FULL_SCAN_ENTRIES + 1)
-                .collect::<Result<Vec<_>>>()?
-        } else {
-            drive.tree().list(folder, None, MAX_FULL_SCAN_ENTRIES + 1)?
-        };
-        if all_entries.len() > MAX_FULL_SCAN_ENTRIES {
-            let message = format!(
-                "{path} has more than {MAX_FULL_SCAN_ENTRIES} entries, so it can only be listed in \
-                     its current state and without filters"
-            );
-            return Err(Error::unsupported(message).into());
-        }
-        all_entries.retain(|entry| !only_folders || entry.node.is_folder());
-        match order.by {
-            SortBy::Name => {}
-            SortBy::Size => all_entries.sort_by_key(|entry| entry.node.size_bytes()),
-            SortBy::ModifiedAt => all_entries.sort_by_key(|entry| entry.node.mtime),
-        }
-        if order.is_descending {
-            all_entries.reverse();
-        }
-        let page_request =
-            PageRequest::from_call(call, &format!("{folder} {at:?} {only_folders} {order:?}"))?
-                .at_most(max_entries);
-        let is_before = |entry: &DirEntry, name: &Name| (entry.name < *name) != order.is_descending;
-        let index = match (page_request.after(), offset, from) {
-            (None, index, None) => index.unwrap_or_default(),
-            (Some(after), None, None) => {
-                after.try_into().map(usize::from_be_bytes).map_err(|_| invalid_cursor())?
-            }
-            (None, None, Some(from)) => {
-                all_entries.partition_point(|entry| entry.name != *from && is_before(entry, from))
-            }
-            _ => return Err(conflicting_start_error()),
-        };
-        let total = all_entries.len();
-        let offset = index.min(total);
-        let end = offset.saturating_add(page_request.limit()).min(total);
-        let describer = FileDescriber::new(&call.services, &handle, call.require_caller()?);
-        let entries = all_entries.drain(offset..end);
-        let entries = entries.map(|entry| describer.child_entry(&path.join(entry.name), &entry.node, None));
-        let items = entries.collect::<Result<_>>()?;
-        let next_cursor = page_request
-            .encode_cursor((end < total).then(|| end.to_be_bytes()).as_ref().map(|end| &end[..]))?;
-        Ok(Reply::ok(&json!(FolderPage { items, next_cursor, total, offset })))
+/// Returns the folder that is at `path`, or that was there at the time `at`.
+fn find_folder(drive: &Drive, path: &DrivePath, at: Option<Timestamp>) -> Result<NodeId> {
+    if let Some(time) = at {
+        return drive.history().folder_at(path, time);
     }
+    let folder = drive.resolve(path)?;
+    if !folder.is_folder() {
+        return Err(Error::new(ErrorKind::NotADirectory, format!("{path} is not a folder")));
+    }
+    Ok(folder.id)
 }
 
-fn conflicting_start_error() -> Failure {
-    Failure::invalid("offset", "expected only one of offset, from and cursor")
+/// Reads all entries that a folder has, or had at the time `at`.
+fn read_all(drive: &Drive, folder: NodeId, at: Option<Timestamp>) -> Result<Vec<DirEntry>> {
+    let mut entries = Vec::new();
+    if let Some(time) = at {
+        for entry in drive.history().entries_at(folder, time).take(MAX_FULL_SCAN_ENTRIES + 1) {
+            let mut entry = entry?;
+            // A folder's time has no history, but it cannot have been later than `time`.
+            if entry.node.is_folder() {
+                entry.node.mtime = entry.node.mtime.min(time);
+            }
+            entries.push(entry);
+        }
+    } else {
+        entries = drive.tree().list(folder, None, MAX_FULL_SCAN_ENTRIES + 1)?;
+    }
+    if entries.len() > MAX_FULL_SCAN_ENTRIES {
+        return Err(Error::unsupported(format!(
+            "the folder has more than {MAX_FULL_SCAN_ENTRIES} entries, so it can only be listed in its \
+             current state and without filters"
+        )));
+    }
+    Ok(entries)
 }

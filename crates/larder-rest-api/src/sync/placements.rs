@@ -18,8 +18,7 @@ use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 use utoipa::ToSchema;
 
-/// Maximum number of a folder's entries that are searched for subfolders. Folders have size 0, so sorting by
-/// size puts them first, along with empty files.
+/// Maximum number of subfolders that are listed.
 const MAX_FOLDERS: usize = 1000;
 /// Maximum number of entries read to compute the sizes in one response.
 const MAX_COUNTED_ENTRIES: usize = 100_000;
@@ -122,7 +121,7 @@ pub(crate) fn folders(call: &ApiCall) -> HandlerResult {
     let drive =
         open_named_project(&call.services, call.require_caller()?, &handle.id, ProjectAction::Read)?.drive;
     let folder = drive.resolve(&path)?.id;
-    let order = SortOrder { by: SortBy::Size, is_descending: false };
+    let order = SortOrder { by: SortBy::Name, is_descending: false };
     let mut found = drive.listing().page(folder, order, ListStart::First, MAX_FOLDERS)?.items;
     found.retain(|entry| entry.node.is_folder());
     let budget = Cell::new(MAX_COUNTED_ENTRIES);

@@ -3,8 +3,8 @@
 //! A listing looks up its folder's lock once with `folder_lock`, rather than once per entry.
 
 use super::pins::DevicePins;
-use larder_core::{DrivePath, Name, Node, NodeId, NodeKind, ProjectNumber, Result, Role};
-use larder_drive::{AvailabilityEstimator, Drive, LocalState, Lock};
+use larder_core::{DrivePath, Name, Node, NodeId, NodeKind, ProjectNumber, Result, Role, Timestamp};
+use larder_drive::{AvailabilityEstimator, Drive, LocalState, Lock, is_clutter};
 use larder_rest_proto::{FileEntry, FileType, HoldingDevice, PinningDevice, time};
 use larder_services::{Caller, HostInfo, ProjectHandle, Services};
 use std::cell::{Cell, OnceCell};
@@ -32,6 +32,8 @@ pub(crate) struct FileDescriber<'a> {
     /// The caller, unless the description is for all members.
     caller: Option<&'a Caller>,
     pins: OnceCell<DevicePins>,
+    /// The time at which to count the entries of folders. `None` means now.
+    at: Option<Timestamp>,
 }
 
 impl<'a> FileDescriber<'a> {
@@ -64,7 +66,13 @@ impl<'a> FileDescriber<'a> {
             count_budget: Cell::new(COUNT_BUDGET),
             caller: None,
             pins: OnceCell::new(),
+            at: None,
         }
+    }
+
+    /// Makes the describer count the entries that folders had at a past time, if one is given.
+    pub(crate) fn at(self, at: Option<Timestamp>) -> Self {
+        Self { at, ..self }
     }
 
     /// Describes the node at `path`.
@@ -144,7 +152,14 @@ impl<'a> FileDescriber<'a> {
         }
         // Spend at most half of the remaining budget, so that a large folder leaves some for later ones.
         let limit = self.count_budget.get() / 2;
-        let count = self.drive.listing().count_names(node.id, limit)?;
+        let count = match self.at {
+            None => self.drive.listing().count_names(node.id, limit)?,
+            Some(time) => {
+                let page = self.drive.history().list_at(node.id, time, None, limit.max(1))?;
+                let listed = page.entries.iter().filter(|entry| !is_clutter(entry.name.as_bytes()));
+                page.next.is_none().then(|| listed.count())
+            }
+        };
         self.count_budget.set(self.count_budget.get() - count.unwrap_or(limit).min(limit));
         Ok(count)
     }

@@ -1,24 +1,50 @@
-//! The entries of a folder in memory, sorted by name, size and time. An entry takes 29 bytes in addition to
-//! its name.
+//! The entries of a folder in memory, sorted by name, size and time. An entry takes 31 bytes in addition to
+//! its name and, if that differs, its folded name.
 
 use super::SortBy;
+use super::natural::NaturalName;
+use crate::names::{folded, is_clutter};
 use larder_core::{Name, Node};
 
 /// All sort orders, in the order in which [`SortBy`] declares them.
 const ALL_ORDERS: [SortBy; 3] = [SortBy::Name, SortBy::Size, SortBy::ModifiedAt];
-/// Size of an entry's header, which holds the size, the time and the name length.
-const HEADER_BYTES: usize = 17;
+/// Size of an entry's header, which holds its [`SortValues`] and the lengths of both forms of its name.
+const HEADER_BYTES: usize = 19;
 
-/// An entry's sort key: its size or time (0 when sorting by name), followed by its name.
-pub(super) type SortKey<'a> = (u64, &'a [u8]);
+/// An entry's position in ascending order. The fields are declared in order of precedence.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SortKey<'a> {
+    /// True for anything but a folder.
+    pub is_file: bool,
+    /// The size or time; 0 when sorting by name.
+    pub number: u64,
+    pub name: NaturalName<'a>,
+}
 
-/// An entry's size and time, encoded as order-preserving integers.
-pub(super) type SortValues = [u64; 2];
+/// The attributes by which an entry is sorted, apart from its name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct SortValues {
+    is_file: bool,
+    /// The size and time, encoded as order-preserving integers.
+    numbers: [u64; 2],
+}
 
-/// Returns a node's size and time, or `None` for a draft, which frontends never show.
-pub(super) fn sort_values(node: &Node) -> Option<SortValues> {
+/// Returns the sort values of an entry, or `None` for drafts and clutter, which are not listed.
+pub(super) fn sort_values(name: &Name, node: &Node) -> Option<SortValues> {
+    if node.draft || is_clutter(name.as_bytes()) {
+        return None;
+    }
     // With the sign bit flipped, times before 1970 sort first.
-    (!node.draft).then(|| [node.size_bytes(), node.mtime.0 as u64 ^ (1 << 63)])
+    let numbers = [node.size_bytes(), node.mtime.0 as u64 ^ (1 << 63)];
+    Some(SortValues { is_file: !node.is_folder(), numbers })
+}
+
+/// Returns the folded form by which a name is sorted. It is truncated, because folding can make a name
+/// eleven times as long, and never empty.
+pub(super) fn folded_name(name: &[u8]) -> Vec<u8> {
+    let mut folded = folded(name);
+    folded.truncate(usize::from(u8::MAX));
+    if folded.is_empty() { name.to_vec() } else { folded }
 }
 
 /// The entries of a folder, with a sorted index for each sort order.
@@ -33,8 +59,8 @@ pub(super) struct SortedEntries {
 
 impl SortedEntries {
     /// Adds an entry during the initial scan. Call [`SortedEntries::sort`] afterward.
-    pub fn push(&mut self, name: &Name, numbers: SortValues) {
-        self.sorted[0].push(self.entries.push(name, numbers));
+    pub fn push(&mut self, name: &Name, values: SortValues) {
+        self.sorted[0].push(self.entries.push(name, values));
     }
 
     /// Sorts the entries that were pushed.
@@ -44,7 +70,10 @@ impl SortedEntries {
         self.sorted = ALL_ORDERS.map(|sort_by| {
             let mut order = by_name.clone();
             // This sort is stable, so equal numbers stay in the order of their names.
-            order.sort_by_cached_key(|start| self.entries.key(*start, sort_by).0);
+            order.sort_by_cached_key(|start| {
+                let key = self.entries.key(*start, sort_by);
+                (key.is_file, key.number)
+            });
             order
         });
     }
@@ -54,13 +83,11 @@ impl SortedEntries {
     pub fn apply_changes(&mut self, changes: &[(Name, Option<SortValues>)]) {
         let mut removed = Vec::new();
         let mut added = Vec::new();
-        for (name, numbers) in changes {
-            let key = (0, name.as_bytes());
-            let old = self.sorted[0].get(self.count_before(SortBy::Name, key, false)).copied();
-            let old = old.filter(|start| self.entries.key(*start, SortBy::Name) == key);
-            if old.map(|start| self.entries.sort_values(start)) != *numbers {
+        for (name, values) in changes {
+            let old = self.position_of(name).map(|position| self.sorted[0][position]);
+            if old.map(|start| self.entries.sort_values(start)) != *values {
                 removed.extend(old);
-                added.extend(numbers.map(|numbers| self.entries.push(name, numbers)));
+                added.extend(values.map(|values| self.entries.push(name, values)));
             }
         }
         if removed.is_empty() && added.is_empty() {
@@ -97,6 +124,21 @@ impl SortedEntries {
         })
     }
 
+    /// Returns the index of the entry called `name` when sorting by name.
+    pub fn position_of(&self, name: &Name) -> Option<usize> {
+        let folded = folded_name(name.as_bytes());
+        let name = NaturalName { bytes: name.as_bytes(), folded: &folded };
+        [true, false].into_iter().find_map(|is_file| {
+            let key = SortKey { is_file, number: 0, name };
+            self.sorted[0].binary_search_by(|start| self.entries.key(*start, SortBy::Name).cmp(&key)).ok()
+        })
+    }
+
+    /// Returns the number of folders, which are the first entries in every order.
+    pub fn folder_count(&self) -> usize {
+        self.sorted[0].partition_point(|start| !self.entries.sort_values(*start).is_file)
+    }
+
     /// Returns the key of the entry at index `position`.
     pub fn key_at(&self, sort_by: SortBy, position: usize) -> SortKey<'_> {
         self.entries.key(self.sorted[sort_by as usize][position], sort_by)
@@ -121,26 +163,41 @@ struct Entries(Vec<u8>);
 
 impl Entries {
     /// Adds an entry, and returns its byte offset in the buffer.
-    fn push(&mut self, name: &Name, numbers: SortValues) -> u32 {
+    fn push(&mut self, name: &Name, values: SortValues) -> u32 {
         let start = u32::try_from(self.0.len()).expect("the size of an index is limited");
-        self.0.extend(numbers.map(u64::to_ne_bytes).as_flattened());
-        self.0.push(u8::try_from(name.as_bytes().len()).expect("a name has at most 255 bytes"));
-        self.0.extend(name.as_bytes());
+        let name = name.as_bytes();
+        let mut folded = folded_name(name);
+        if folded == name {
+            folded.clear();
+        }
+        self.0.extend(values.numbers.map(u64::to_ne_bytes).as_flattened());
+        self.0.push(u8::from(values.is_file));
+        for len in [name.len(), folded.len()] {
+            self.0.push(u8::try_from(len).expect("a name has at most 255 bytes"));
+        }
+        self.0.extend(name);
+        self.0.extend(folded);
         start
     }
 
     fn sort_values(&self, start: u32) -> SortValues {
-        let (numbers, _) = self.0[start as usize..].as_chunks();
-        [numbers[0], numbers[1]].map(u64::from_ne_bytes)
+        let (numbers, rest) = self.0[start as usize..][..HEADER_BYTES].as_chunks();
+        SortValues { is_file: rest[0] != 0, numbers: [numbers[0], numbers[1]].map(u64::from_ne_bytes) }
     }
 
     fn key(&self, start: u32, sort_by: SortBy) -> SortKey<'_> {
         let (header, rest) = self.0[start as usize..].split_at(HEADER_BYTES);
-        let name = &rest[..usize::from(header[HEADER_BYTES - 1])];
-        match sort_by {
-            SortBy::Name => (0, name),
-            SortBy::Size => (self.sort_values(start)[0], name),
-            SortBy::ModifiedAt => (self.sort_values(start)[1], name),
-        }
+        let (bytes, rest) = rest.split_at(usize::from(header[HEADER_BYTES - 2]));
+        let folded = match header[HEADER_BYTES - 1] {
+            0 => bytes,
+            len => &rest[..usize::from(len)],
+        };
+        let SortValues { is_file, numbers } = self.sort_values(start);
+        let number = match sort_by {
+            SortBy::Name => 0,
+            SortBy::Size => numbers[0],
+            SortBy::ModifiedAt => numbers[1],
+        };
+        SortKey { is_file, number, name: NaturalName { bytes, folded } }
     }
 }

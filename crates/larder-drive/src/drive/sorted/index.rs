@@ -1,15 +1,16 @@
 //! An in-memory index of one folder, sorted by name, size and time. The folder is scanned once, and the index
 //! is then updated from the change feed.
 
-use super::entries::{SortKey, SortedEntries, sort_values};
-use super::{ListStart, SortBy, SortOrder};
+use super::entries::{SortKey, SortedEntries, folded_name, sort_values};
+use super::natural::NaturalName;
+use super::{ListStart, SortOrder};
 use crate::events::changes_after;
 use larder_core::{Cursor, Error, ErrorKind, Name, NodeId, Result, existing, stop};
 use larder_store::{Catalog, CatalogChange, DirEntry};
 use std::collections::HashSet;
 use std::time::Instant;
 
-/// Memory limit in bytes for one index (about 10 million entries with 20-character names).
+/// Memory limit in bytes for one index (7 to 10 million entries with 20-character names).
 const MAX_INDEX_BYTES: usize = 512 << 20;
 
 /// The size of an index.
@@ -29,11 +30,54 @@ pub(super) struct IndexQuery<'a> {
     pub limit: usize,
 }
 
+impl IndexQuery<'_> {
+    /// Returns the requested page of `entries`.
+    pub fn run(self, entries: &SortedEntries) -> IndexPage {
+        let Self { order: SortOrder { by: sort_by, is_descending }, start, limit } = self;
+        let total = entries.len();
+        let folders = entries.folder_count();
+        // Descending order mirrors the folders and the files separately, so that the folders stay first.
+        let mirror =
+            |is_file: bool, before: usize| if is_file { folders + total - before } else { folders - before };
+        // Converts a position in ascending order to the requested order, or back.
+        let directed = |position: usize| {
+            if is_descending { mirror(position >= folders, position + 1) } else { position }
+        };
+        let key_at = |position: usize| entries.key_at(sort_by, directed(position));
+        let position_after = |is_file: bool, number: u64, name: &[u8]| {
+            let folded = folded_name(name);
+            let key = SortKey { is_file, number, name: NaturalName { bytes: name, folded: &folded } };
+            let before = entries.count_before(sort_by, key, !is_descending);
+            if is_descending { mirror(is_file, before) } else { before }
+        };
+        let offset = match start {
+            ListStart::First => 0,
+            ListStart::After(cursor) => match decode_cursor(cursor) {
+                Some((is_file, number, name)) => position_after(is_file, number, name),
+                None => total,
+            },
+            ListStart::Name(name) => {
+                // Names with the same prefix are not adjacent (1, 2, 10), so finding one takes a scan.
+                let prefix = folded_name(name.as_bytes());
+                let has_prefix = |position: &usize| key_at(*position).name.folded.starts_with(&prefix);
+                let found = entries.position_of(name).map(directed).or_else(|| (0..total).find(has_prefix));
+                found.unwrap_or_else(|| position_after(true, 0, name.as_bytes()))
+            }
+            ListStart::Offset(position) => position.min(total),
+        };
+        let end = offset.saturating_add(limit).min(total);
+        let keys = (offset..end).map(key_at);
+        let next = keys.clone().next_back().filter(|_| end < total).map(encode_cursor);
+        let names = keys.map(|key| Name::new(key.name.bytes).expect("only names were added")).collect();
+        IndexPage { names, next, offset, total }
+    }
+}
+
 /// Names of a folder in the requested order.
 pub(super) struct IndexPage {
     pub names: Vec<Name>,
-    /// Sort key of the last name, for use with [`ListStart::After`].
-    pub last_key: Option<Vec<u8>>,
+    /// The cursor of the next page, for use with [`ListStart::After`]; `None` at the end.
+    pub next: Option<Vec<u8>>,
     /// The number of names before this page.
     pub offset: usize,
     /// The number of names in the folder.
@@ -106,7 +150,7 @@ impl FolderIndex {
         self.is_scanned = page.len() < self.batch_size;
         self.last_name = page.last().map(|entry| entry.name.clone());
         for DirEntry { name, node } in page {
-            if let Some(values) = sort_values(&node) {
+            if let Some(values) = sort_values(&name, &node) {
                 self.entries.push(&name, values);
             }
         }
@@ -132,7 +176,8 @@ impl FolderIndex {
         let mut changed = Vec::new();
         for name in self.changed_names(catalog, changes)? {
             let node = existing(catalog.lookup(self.folder, &name))?;
-            changed.push((name, node.as_ref().and_then(sort_values)));
+            let values = node.and_then(|node| sort_values(&name, &node));
+            changed.push((name, values));
         }
         self.entries.apply_changes(&changed);
         self.cursor = end;
@@ -178,27 +223,7 @@ impl FolderIndex {
 
     /// Returns the requested names as of the last step.
     pub fn page(&self, query: IndexQuery<'_>) -> IndexPage {
-        let IndexQuery { order: SortOrder { by: sort_by, is_descending }, start, limit } = query;
-        let total = self.entries.len();
-        // If `is_after` is true, the page starts after the entry with this key. In descending order, the
-        // position is counted from the end.
-        let position_of = |key: SortKey<'_>, is_after: bool| {
-            let before = self.entries.count_before(sort_by, key, is_after != is_descending);
-            if is_descending { total - before } else { before }
-        };
-        let offset = match start {
-            ListStart::First => 0,
-            ListStart::After(bytes) => position_of(decode_cursor(sort_by, bytes), true),
-            ListStart::Name(name) => position_of((0, name.as_bytes()), false),
-            ListStart::Offset(position) => position.min(total),
-        };
-        let positions = offset..offset.saturating_add(limit).min(total);
-        let keys = positions.map(|position| {
-            self.entries.key_at(sort_by, if is_descending { total - 1 - position } else { position })
-        });
-        let last_key = keys.clone().next_back().map(|key| encode_cursor(sort_by, key));
-        let names = keys.map(|(_, name)| Name::new(name).expect("only names were added")).collect();
-        IndexPage { names, last_key, offset, total }
+        query.run(&self.entries)
     }
 
     /// Returns the size of the index.
@@ -210,14 +235,12 @@ impl FolderIndex {
 
 /// Encodes a sort key as a cursor. The cursor depends only on the entry, so it stays valid if the index is
 /// rebuilt.
-fn encode_cursor(sort_by: SortBy, key: SortKey<'_>) -> Vec<u8> {
-    let (number, name) = key;
-    if sort_by == SortBy::Name { name.to_vec() } else { [&number.to_be_bytes(), name].concat() }
+fn encode_cursor(key: SortKey<'_>) -> Vec<u8> {
+    [&[u8::from(key.is_file)][..], &key.number.to_be_bytes()[..], key.name.bytes].concat()
 }
 
-fn decode_cursor(sort_by: SortBy, bytes: &[u8]) -> SortKey<'_> {
-    match bytes.split_first_chunk() {
-        Some((number, name)) if sort_by != SortBy::Name => (u64::from_be_bytes(*number), name),
-        _ => (0, bytes),
-    }
+fn decode_cursor(cursor: &[u8]) -> Option<(bool, u64, &[u8])> {
+    let (is_file, rest) = cursor.split_first()?;
+    let (number, name) = rest.split_first_chunk::<8>()?;
+    Some((*is_file != 0, u64::from_be_bytes(*number), name))
 }

@@ -1,4 +1,5 @@
-//! Lists folders by name, size or time, starting at any offset.
+//! Lists folders by name, size or time, starting at any offset. These listings are meant for people: folders
+//! come first, names are in natural order, and [clutter](is_clutter) is omitted.
 //!
 //! The catalog orders entries only by name and does not support offsets. Additional keys would slow down
 //! every commit for the sake of a few clients. Instead, the first request loads a large folder into an
@@ -7,20 +8,24 @@
 
 mod entries;
 mod index;
+mod natural;
 
 use crate::Tree;
 use crate::indexing::{INDEXING_TIMEOUT, lock_index};
+use crate::names::is_clutter;
+use entries::{SortedEntries, sort_values};
 use index::{FolderIndex, IndexPage, IndexQuery, IndexSize};
 use larder_core::{Error, Name, NodeId, Result, existing};
 use larder_store::catalog::PAGE_SIZE;
 use larder_store::{Catalog, DirEntry};
 use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 /// Maximum number of cached indexes.
 const MAX_INDEXES: usize = 32;
-/// Memory limit in bytes for all cached indexes (about 2.5 million entries). A single index may exceed it.
+/// Memory limit in bytes for all cached indexes (about 2 million entries). A single index may exceed it.
 const MAX_MEMORY_BYTES: usize = 128 << 20;
 /// Initial page size when counting a folder's names.
 const INITIAL_COUNT_PAGE: usize = 32;
@@ -28,7 +33,7 @@ const INITIAL_COUNT_PAGE: usize = 32;
 /// The sort key of a listing. Entries with equal keys are sorted by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SortBy {
-    /// The bytes of the name.
+    /// The name, ignoring case and accents, and comparing numbers by their value.
     Name,
     /// The size in bytes; 0 for a folder.
     Size,
@@ -36,7 +41,7 @@ pub enum SortBy {
     ModifiedAt,
 }
 
-/// An order of the entries of a folder.
+/// An order of the entries of a folder. Folders precede files in both directions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SortOrder {
     /// The sort key.
@@ -54,7 +59,8 @@ pub enum ListStart<'a> {
     After(&'a [u8]),
     /// The entry at this zero-based offset.
     Offset(usize),
-    /// The entry with this name, or the following entry. Only valid when sorting by name.
+    /// The entry with this name, or else the first entry whose name starts with it (ignoring case and
+    /// accents), or else the file that would follow it. Only valid when sorting by name.
     Name(&'a Name),
 }
 
@@ -69,6 +75,24 @@ pub struct SortedPage {
     pub offset: usize,
     /// The number of entries in the folder, including entries that a device's rules hide.
     pub total: usize,
+}
+
+impl SortedPage {
+    /// Like [`Listing::page`], but for entries that the caller has read, such as those of a past time.
+    pub fn from_entries(all: &[DirEntry], order: SortOrder, start: ListStart<'_>, limit: usize) -> Self {
+        let mut sorted = SortedEntries::default();
+        let mut by_name = HashMap::new();
+        for entry in all {
+            if let Some(values) = sort_values(&entry.name, &entry.node) {
+                sorted.push(&entry.name, values);
+                by_name.insert(&entry.name, entry);
+            }
+        }
+        sorted.sort();
+        let IndexPage { names, next, offset, total } = IndexQuery { order, start, limit }.run(&sorted);
+        let items = names.iter().map(|name| by_name[name].clone()).collect();
+        Self { items, next, offset, total }
+    }
 }
 
 /// Lists the folders of a project in pages, in any order.
@@ -100,7 +124,7 @@ impl Listing {
     ///
     /// # Errors
     /// `NotFound`, `NotADirectory`; `Unavailable` while a large folder is still being indexed; `TooLarge`
-    /// above about 10 million entries; `Unsupported` on a device.
+    /// above 7 to 10 million entries; `Unsupported` on a device.
     pub fn page(
         &self,
         folder: NodeId,
@@ -113,8 +137,7 @@ impl Listing {
         };
         let key = IndexedFolder { project: Arc::downgrade(catalog), folder };
         let page = self.index_page(&**catalog, key, IndexQuery { order, start, limit })?;
-        let IndexPage { names, last_key, offset, total } = page;
-        let next = last_key.filter(|_| offset + names.len() < total);
+        let IndexPage { names, next, offset, total } = page;
         let mut items = Vec::with_capacity(names.len());
         for name in names {
             // The entry may have been removed a moment ago, or be hidden by a device's rules.
@@ -136,8 +159,7 @@ impl Listing {
         if let Some(count) = self.index_cache.count(&key, &**catalog) {
             return Ok(Some(count));
         }
-        let count = count_names(&**catalog, folder, max.saturating_add(1))?;
-        Ok((count <= max).then_some(count))
+        count_names(&**catalog, folder, max)
     }
 
     /// Returns the number of entries in the indexes of large folders, in all projects of the server.
@@ -172,25 +194,27 @@ impl Listing {
     }
 }
 
-/// Returns the number of names in a folder, or `max` if there are more.
-fn count_names(catalog: &dyn Catalog, folder: NodeId, max: usize) -> Result<usize> {
+/// Returns the number of names in a folder without its clutter, or `None` if it has more than `max` names.
+fn count_names(catalog: &dyn Catalog, folder: NodeId, max: usize) -> Result<Option<usize>> {
     // This name sorts before all others.
     let mut last = (folder, Name::new("\u{1}").expect("one byte is a valid name"));
     let mut count = 0;
+    let mut clutter = 0;
     // Start with a small page, because most folders are small and the rest of the page would be filled with
     // the names of other folders.
     let mut limit = INITIAL_COUNT_PAGE;
-    while count < max {
+    while count <= max {
         let page = catalog.all_names(Some(&last), limit)?;
         let count_in_folder = page.iter().take_while(|location| location.0 == folder).count();
         count += count_in_folder;
+        clutter += page[..count_in_folder].iter().filter(|(_, name)| is_clutter(name.as_bytes())).count();
         match page.into_iter().last() {
             Some(location) if count_in_folder == limit => last = location,
             _ => break,
         }
         limit = PAGE_SIZE.min(4 * limit);
     }
-    Ok(count.min(max))
+    Ok((count <= max).then_some(count - clutter))
 }
 
 fn still_sorting_error() -> Error {

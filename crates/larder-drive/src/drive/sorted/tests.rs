@@ -59,7 +59,11 @@ impl Fixture {
     fn random_location(&mut self) -> (NodeId, Name) {
         let folder = self.folders[usize::from(self.random.one_in(4))];
         let number = self.random.below(30);
-        (folder, Name::new("x".repeat(number as usize % 7) + &number.to_string()).expect("the name is valid"))
+        let letter = ["x", "X"][number as usize % 2];
+        (
+            folder,
+            Name::new(letter.repeat(number as usize % 7) + &number.to_string()).expect("the name is valid"),
+        )
     }
 
     /// Makes a random change, if it is currently possible.
@@ -97,19 +101,25 @@ impl Fixture {
     fn expected_names(&self, order: SortOrder) -> Vec<Name> {
         let all = entries(&self.catalog, self.folders[0]).map(|entry| entry.expect("the folder is readable"));
         let all = all.filter(|entry| !entry.node.draft);
-        let mut all: Vec<(i64, Name)> = all
-            .map(|DirEntry { name, node }| match order.by {
-                SortBy::Name => (0, name),
-                SortBy::Size => (node.size_bytes() as i64, name),
-                SortBy::ModifiedAt => (node.mtime.0, name),
-            })
-            .collect();
-        all.sort();
+        let mut all: Vec<DirEntry> = all.collect();
+        all.sort_by_key(|DirEntry { name, node }| match order.by {
+            SortBy::Name => (0, name_rank(name)),
+            SortBy::Size => (node.size_bytes() as i64, name_rank(name)),
+            SortBy::ModifiedAt => (node.mtime.0, name_rank(name)),
+        });
         if order.is_descending {
             all.reverse();
         }
-        all.into_iter().map(|(_, name)| name).collect()
+        all.sort_by_key(|entry| !entry.node.is_folder());
+        all.into_iter().map(|entry| entry.name).collect()
     }
+}
+
+/// Returns the natural order of a name from `random_location`: its number of letters, then its number.
+fn name_rank(name: &Name) -> (usize, u64) {
+    let text = name.to_string_lossy();
+    let digits = text.trim_start_matches(['x', 'X']);
+    (text.len() - digits.len(), digits.parse().expect("the name ends with a number"))
 }
 
 /// Returns all sort orders.
@@ -134,7 +144,7 @@ fn list_all(index: &FolderIndex, order: SortOrder, limit: usize) -> Vec<Name> {
         let (page, names) = page(index, order, start, limit);
         assert_eq!(page.offset, all_names.len(), "{order:?}");
         all_names.extend(names);
-        last = page.last_key;
+        last = page.next;
         if last.is_none() {
             assert_eq!(page.total, all_names.len(), "{order:?}");
             return all_names;
@@ -170,8 +180,16 @@ fn index_stays_sorted_while_the_folder_changes() {
             let (_, name) = fixture.random_location();
             for is_descending in [false, true] {
                 let order = SortOrder { by: SortBy::Name, is_descending };
-                let is_before = |other: &&Name| if is_descending { **other > name } else { **other < name };
-                let expected = fixture.expected_names(order).iter().take_while(is_before).count();
+                let names = fixture.expected_names(order);
+                let lowercase = |name: &Name| name.as_bytes().to_ascii_lowercase();
+                let is_later_file = |other: &Name| {
+                    let node = fixture.catalog.lookup(fixture.folders[0], other).expect("the entry exists");
+                    !node.is_folder() && (name_rank(other) > name_rank(&name)) != is_descending
+                };
+                let exact = names.iter().position(|other| *other == name);
+                let prefixed = names.iter().position(|other| lowercase(other).starts_with(&lowercase(&name)));
+                let later = names.iter().position(is_later_file);
+                let expected = exact.or(prefixed).or(later).unwrap_or(names.len());
                 assert_eq!(page(&index, order, ListStart::Name(&name), limit).0.offset, expected);
             }
         }
@@ -230,7 +248,7 @@ fn counts_names_up_to_a_limit() {
         fixture.commit(ops[..count].to_vec()).expect("the files are created");
         for max in [0, 1, 31, 32, 33, 160, PAGE_SIZE, 3 * PAGE_SIZE, 4 * PAGE_SIZE] {
             let counted = count_names(&fixture.catalog, folder, max).expect("the names are readable");
-            assert_eq!(counted, count.min(max));
+            assert_eq!(counted, (count <= max).then_some(count));
         }
     }
 }

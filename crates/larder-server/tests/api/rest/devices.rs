@@ -154,7 +154,7 @@ fn selective_sync_rules_show_in_folders_and_entries() {
     );
 
     let entries = "GET /api/projects/home/entries?path=Photos";
-    assert_eq!(column(&ed, entries, "on_devices"), json!([[{ "id": set["id"], "name": "test" }], null]));
+    assert_eq!(column(&ed, entries, "on_devices"), json!([null, [{ "id": set["id"], "name": "test" }]]));
     assert_eq!(column(&vic, entries, "on_devices"), json!([null, null]), "only the caller's devices count");
 }
 

@@ -194,6 +194,67 @@ fn folders_are_listed_in_every_order() {
 }
 
 #[test]
+fn folders_come_first_and_names_sort_naturally_now_and_in_the_past() {
+    let world = World::new();
+    let ann = caller(&world, "ann");
+    for folder in ["Zoo10", "zoo9"] {
+        world.folder(ROOT, folder);
+    }
+    for file in ["Bank10", "Bank2", "apple"] {
+        world.put(ROOT, file, b"");
+    }
+    world.clock.advance(2_000_000_000);
+    for at in ["", "&at=2026-01-01T00:00:01Z"] {
+        for (query, expected) in [
+            ("sort=name", "zoo9 Zoo10 apple Bank2 Bank10"),
+            ("order=desc", "Zoo10 zoo9 Bank10 Bank2 apple"),
+            ("sort=size&order=desc", "Zoo10 zoo9 Bank10 Bank2 apple"),
+            ("type=folder", "zoo9 Zoo10"),
+            ("from=bank1", "Bank10"),
+            ("from=Z&limit=1", "zoo9"),
+        ] {
+            let page = read(&world, &ann, &format!("entries?{query}{at}"));
+            assert_eq!(names(&page).join(" "), expected, "{query}{at}");
+        }
+    }
+}
+
+#[test]
+fn finder_clutter_is_hidden_unless_it_is_requested() {
+    let world = World::new();
+    let ann = caller(&world, "ann");
+    let folder = world.folder(ROOT, "trip");
+    for file in [".DS_Store", "._sea.jpg", "sea.jpg"] {
+        world.put(folder.id, file, b"x");
+    }
+    let listing = read(&world, &ann, "entries?path=trip");
+    assert_eq!((names(&listing), &listing["total"]), (vec!["sea.jpg"], &json!(1)));
+    assert_eq!(read(&world, &ann, "files/trip")["items"], 1);
+    assert_eq!(names(&ok(&world, &ann, "GET /api/recent", Value::Null)), ["sea.jpg"]);
+    assert_eq!(names(&read(&world, &ann, "search?q=s")), ["sea.jpg"]);
+    assert_eq!(names(&read(&world, &ann, "search?q=._")), ["._sea.jpg"]);
+    assert_eq!(read(&world, &ann, "files/trip/.DS_Store")["size"], 1);
+}
+
+#[test]
+fn past_listing_counts_what_a_folder_held_then() {
+    let world = World::new();
+    let ann = caller(&world, "ann");
+    let folder = world.folder(ROOT, "trip");
+    for file in ["a", "b", "._b"] {
+        world.put(folder.id, file, b"x");
+    }
+    world.clock.advance(600_000_000_000);
+    for path in ["trip/a", "trip/b", "trip/._b", "trip"] {
+        assert_eq!(statuses(&update(&world, &ann, &[], &json!([{ "op": "delete", "path": path }]))), [204]);
+    }
+    let then = "2026-01-01T00:00:01Z";
+    let listing = read(&world, &ann, &format!("entries?at={then}"));
+    let folder = &listing["items"][0];
+    assert_eq!((&folder["items"], &folder["modified_at"]), (&json!(2), &json!(then)));
+}
+
+#[test]
 fn deleted_files_can_be_restored_or_purged() {
     let world = World::new();
     let [ann, ed] = ["ann", "ed"].map(|user| caller(&world, user));
