@@ -8,7 +8,7 @@ use crate::transfer::{SENDER_LEFT, Transfer};
 use crate::{MediaTypes, Participant, rate_limited};
 use bytes::Bytes;
 use larder_core::{Error, ErrorCode, Result};
-use larder_rest_proto::RoomStatus;
+use larder_rest_proto::{RoomDelivery, RoomStatus};
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
@@ -28,14 +28,14 @@ const SNIFF_BYTES: u64 = 16;
 /// reader is dropped.
 pub struct ContentReader {
     receiver: Participant,
-    transfer_id: String,
+    pub(crate) transfer_id: String,
     /// The range that remains to be read.
     range: Range<u64>,
     wake: Arc<Notify>,
 }
 
 /// What a reader does next.
-enum Step {
+pub(crate) enum Step {
     Return(Bytes),
     Wait,
     Sleep(Duration),
@@ -52,6 +52,7 @@ pub struct PartUpload {
 
 impl Participant {
     /// Starts reading a range of the content as the receiver. The range is clamped to the end of the content.
+    /// This stops any delivery over the receiver's socket.
     ///
     /// # Errors
     /// `RateLimited` if the transfer was not running and too many others are, or if there is no memory for
@@ -59,6 +60,17 @@ impl Participant {
     pub fn read(&self, transfer_id: &str, range: Range<u64>) -> Result<ContentReader> {
         let mut room = self.room.lock();
         let index = self.readable_index(&room, transfer_id)?;
+        room.transfers[index].delivery = Some(RoomDelivery::Http);
+        self.add_reader(&mut room, index, range)
+    }
+
+    /// Creates a reader, which must not be dropped while the room is locked.
+    pub(crate) fn add_reader(
+        &self,
+        room: &mut Room,
+        index: usize,
+        range: Range<u64>,
+    ) -> Result<ContentReader> {
         room.admit_existing(index)?;
         let now = room.now();
         let Transfer { entry, relay, .. } = &room.transfers[index];
@@ -114,13 +126,22 @@ impl Participant {
         let index = self.find_as_sender(&room, transfer_id)?;
         room.upload_count += 1;
         let upload_number = room.upload_count;
-        let transfer = &mut room.transfers[index];
-        transfer.require_not_stopped()?;
-        let layout = transfer.entry.part_layout();
+        let layout = room.transfers[index].entry.part_layout();
         let part = first_chunk / layout.chunks_per_part();
         let is_aligned = first_chunk.is_multiple_of(layout.chunks_per_part());
-        let slot = transfer.relay.slots.get_mut(&part).filter(|slot| is_aligned && slot.complete.is_none());
-        let slot = slot.ok_or_else(part_not_needed_error)?;
+        // Transfers that share an ID each request the part, so prefer one to which it is not being uploaded.
+        let needing = room.find_all(&self.id, transfer_id).into_iter().filter_map(|index| {
+            let relay = &room.transfers[index].relay;
+            let slot = relay.slots.get(&part)?;
+            (is_aligned && relay.push.is_none() && slot.complete.is_none())
+                .then_some((slot.upload_number, index))
+        });
+        let Some((_, index)) = needing.min() else {
+            room.transfers[index].require_not_stopped()?;
+            return Err(part_not_needed_error());
+        };
+        let transfer = &mut room.transfers[index];
+        let slot = transfer.relay.slots.get_mut(&part).ok_or_else(part_not_needed_error)?;
         let plaintext_range = layout.plaintext_range(part);
         let length_bytes = (plaintext_range.end - plaintext_range.start + layout.overhead_bytes()) as usize;
         slot.upload_number = upload_number;
@@ -141,7 +162,7 @@ impl ContentReader {
     /// This method is cancel safe.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         while !self.range.is_empty() {
-            match self.step()? {
+            match self.step(MAX_READ_BYTES)? {
                 Step::Return(bytes) => return Ok(Some(bytes)),
                 Step::Wait => self.wake.notified().await,
                 Step::Sleep(wait) => tokio::time::sleep(wait).await,
@@ -154,7 +175,8 @@ impl ContentReader {
         room.find(&self.receiver.id, &self.transfer_id)
     }
 
-    fn step(&mut self) -> Result<Step> {
+    /// Reads up to `max_bytes` without waiting.
+    pub(crate) fn step(&mut self, max_bytes: u64) -> Result<Step> {
         let room = &mut *self.receiver.room.lock();
         let index = self.index(room)?;
         let now = room.now();
@@ -165,7 +187,7 @@ impl ContentReader {
             return Ok(Step::Wait);
         }
         let Some(bytes) = transfer.relay.bytes_at(position, layout) else { return Ok(Step::Wait) };
-        let mut length = MAX_READ_BYTES.min(bytes.len() as u64).min(self.range.end - position);
+        let mut length = max_bytes.min(bytes.len() as u64).min(self.range.end - position);
         if let Some(bucket) = &mut room.bandwidth {
             length = length.min(bucket.grant_bytes());
             if let Err(at) = bucket.reserve(length, now.tick) {
@@ -226,7 +248,8 @@ impl PartUpload {
         if !checksum_matches {
             return Err(self.reject_corrupt(&mut room, "wrong checksum"));
         }
-        store_part(&mut room, index, self.part, bytes.into())
+        let start = room.transfers[index].entry.part_layout().plaintext_range(self.part).start;
+        store_part(&mut room, index, self.part, start, bytes.into())
     }
 
     fn slot<'a>(&self, room: &'a mut Room) -> Result<(usize, &'a mut Slot)> {
@@ -239,12 +262,8 @@ impl PartUpload {
     /// Requests the part again, or fails the transfer after too many attempts. Returns the error for the
     /// sender.
     fn reject_corrupt(&self, room: &mut Room, reason: &str) -> Error {
-        if let Ok((index, slot)) = self.slot(room) {
-            *slot = Slot { corrupt_count: slot.corrupt_count + 1, ..Slot::default() };
-            if slot.corrupt_count > MAX_RETRIES {
-                let reason = format!("a part repeatedly arrived corrupted: {reason}");
-                room.transfers[index].fail(ErrorCode::PartDamaged, reason);
-            }
+        if let Ok((index, _)) = self.slot(room) {
+            retry_corrupt(&mut room.transfers[index], self.part, reason);
             room.update_all();
         }
         Error::invalid(format!("body: the part is corrupted: {reason}")).with_code(ErrorCode::PartDamaged)
@@ -261,11 +280,21 @@ impl Drop for PartUpload {
     }
 }
 
-/// Hands a complete part to the readers, unless a file of a disallowed type starts in it.
-fn store_part(room: &mut Room, index: usize, part: u64, bytes: Bytes) -> Result<()> {
+/// Requests the content of a slot again, or fails the transfer after too many attempts.
+pub(crate) fn retry_corrupt(transfer: &mut Transfer, part: u64, reason: &str) {
+    let Some(slot) = transfer.relay.slots.get_mut(&part) else { return };
+    *slot = Slot { corrupt_count: slot.corrupt_count + 1, ..Slot::default() };
+    if slot.corrupt_count > MAX_RETRIES {
+        transfer.fail(ErrorCode::PartDamaged, format!("a part repeatedly arrived corrupted: {reason}"));
+    }
+}
+
+/// Hands a complete part to the readers, unless a file of a disallowed type starts in it. `offset` is the
+/// position of the part in the plaintext.
+pub(crate) fn store_part(room: &mut Room, index: usize, part: u64, offset: u64, bytes: Bytes) -> Result<()> {
     let now = room.now();
     let transfer = &mut room.transfers[index];
-    let checked = check_types(&room.shared.deps.limits.types, transfer, part, &bytes);
+    let checked = check_types(&room.shared.deps.limits.types, transfer, offset, &bytes);
     if let Err(error) = &checked {
         transfer.fail(error.code(), error.message().to_owned());
     } else if let Some(slot) = transfer.relay.slots.get_mut(&part) {
@@ -275,12 +304,12 @@ fn store_part(room: &mut Room, index: usize, part: u64, bytes: Bytes) -> Result<
     checked
 }
 
-fn check_types(types: &MediaTypes, transfer: &Transfer, part: u64, bytes: &[u8]) -> Result<()> {
+fn check_types(types: &MediaTypes, transfer: &Transfer, offset: u64, bytes: &[u8]) -> Result<()> {
     let entry = &transfer.entry;
     if types.allows_all() || entry.sealed {
         return Ok(());
     }
-    let range = entry.part_layout().plaintext_range(part);
+    let range = offset..offset + bytes.len() as u64;
     let single = transfer.files.is_empty().then_some((&entry.filename, entry.file_size));
     let mut start = 0;
     for (name, size) in transfer.files.iter().map(|file| (&file.path, file.size)).chain(single) {

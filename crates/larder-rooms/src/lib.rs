@@ -15,6 +15,7 @@
 //! - `lists`: the memory limit for file lists.
 //! - `transfer`: transfer states and timeouts.
 //! - `relay` and `content`: the buffer of parts in flight, and its input and output.
+//! - `chunks`: the same input and output for participants who move content over their sockets.
 //!
 //! Each room has a single lock, which is never held while waiting. See `docs/design/rooms.md` and
 //! `docs/decisions/0530-rooms-relay-through-memory.md`.
@@ -40,6 +41,7 @@
 #![warn(unreachable_pub)]
 
 mod buffers;
+mod chunks;
 mod content;
 mod lists;
 mod media;
@@ -51,6 +53,7 @@ mod room;
 mod timeouts;
 mod transfer;
 
+pub use chunks::{ChunkFeed, DeliveredChunk, PushedChunk};
 pub use content::{ContentReader, PartUpload};
 pub use media::MediaTypes;
 pub use participant::{Connection, Participant};
@@ -185,6 +188,12 @@ impl SharedState {
         let mut random = vec![0; bytes];
         (self.deps.random)(&mut random);
         hex::encode(&random)
+    }
+
+    /// Returns a version 4 UUID. Source: RFC 9562 § 5.4.
+    fn random_uuid(&self) -> String {
+        let hex = self.random_hex(15);
+        format!("{}-{}-4{}-8{}-{}", &hex[..8], &hex[8..12], &hex[12..15], &hex[15..18], &hex[18..])
     }
 }
 

@@ -111,9 +111,9 @@ pub(crate) fn sanitize_reason(text: &str) -> String {
     sanitize(text, MAX_REASON_CHARS)
 }
 
-/// Normalizes a transfer ID. Some clients format it as a UUID.
-pub(crate) fn normalize_id(id: &str) -> String {
-    id.replace('-', "").to_ascii_lowercase()
+/// Returns true if `text` is a UUID with its hyphens.
+pub(crate) fn is_uuid(text: &str) -> bool {
+    text.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && is_hex(&text.replace('-', ""), 32)
 }
 
 /// Returns true if `text` consists of this many hexadecimal digits.

@@ -1,7 +1,7 @@
 //! The message queue of a participant's socket. A room never blocks on a socket. It drops a socket that falls
 //! too far behind, and the participant receives the full room state after reconnecting.
 
-use larder_rest_proto::RoomMessage;
+use serde::Serialize;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,6 +14,8 @@ const MAX_QUEUED_BYTES: usize = 1 << 20;
 pub(crate) struct Outbox {
     messages: UnboundedSender<String>,
     queued_bytes: Arc<AtomicUsize>,
+    /// Identifies the socket within its room.
+    pub(crate) number: u64,
     /// The client's IP address, if the client is a browser.
     pub(crate) browser_address: Option<IpAddr>,
 }
@@ -26,10 +28,10 @@ pub(crate) struct Inbox {
 
 impl Outbox {
     /// Creates both ends of a new queue.
-    pub(crate) fn new(browser_address: Option<IpAddr>) -> (Self, Inbox) {
+    pub(crate) fn new(number: u64, browser_address: Option<IpAddr>) -> (Self, Inbox) {
         let (sender, messages) = unbounded_channel();
         let queued_bytes = Arc::<AtomicUsize>::default();
-        let outbox = Self { messages: sender, queued_bytes: queued_bytes.clone(), browser_address };
+        let outbox = Self { messages: sender, queued_bytes: queued_bytes.clone(), number, browser_address };
         (outbox, Inbox { messages, queued_bytes })
     }
 
@@ -63,6 +65,6 @@ impl Inbox {
 }
 
 /// Serializes a message.
-pub(crate) fn serialize(message: &RoomMessage) -> String {
+pub(crate) fn serialize(message: &impl Serialize) -> String {
     serde_json::to_string(message).expect("plain values serialize to JSON")
 }

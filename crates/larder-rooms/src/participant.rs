@@ -1,14 +1,15 @@
 //! The operations of a room's participants, and their permission checks. To a participant, a transfer between
 //! two other participants appears not to exist.
 
-use crate::offer::{self, normalize_id, validate_field};
+use crate::offer::{self, validate_field};
 use crate::outbox::{Inbox, Outbox, serialize};
 use crate::room::{Person, Room};
 use crate::transfer::{Notification, Transfer};
 use crate::{RoomUser, not_joined, rate_limited};
 use larder_core::{AccountCheck, Error, ErrorCode, Result};
 use larder_rest_proto::{
-    RoomAccept, RoomEntry, RoomFile, RoomMessage, RoomOffer, RoomReport, RoomStatus, RoomTransfer,
+    MAX_SOCKET_CHUNK_BYTES, RoomAccept, RoomDelivery, RoomEntry, RoomFile, RoomMessage, RoomOffer,
+    RoomReport, RoomStatus, RoomTransfer,
 };
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
@@ -33,6 +34,8 @@ pub struct Participant {
 /// The stream of messages for one socket. The participant counts as online until this is dropped.
 pub struct Connection {
     inbox: Inbox,
+    /// Identifies the socket within its room.
+    pub(crate) number: u64,
     room: Arc<Mutex<Room>>,
 }
 
@@ -94,9 +97,11 @@ impl Participant {
     /// Starts queuing messages for a new socket. `browser_address` is the client's IP address if the client
     /// is a browser.
     pub fn connect(&self, browser_address: Option<IpAddr>) -> Connection {
-        let (outbox, inbox) = Outbox::new(browser_address);
-        self.room.lock().connect(&self.id, outbox);
-        Connection { inbox, room: self.room.clone() }
+        let mut room = self.room.lock();
+        room.socket_count += 1;
+        let (outbox, inbox) = Outbox::new(room.socket_count, browser_address);
+        room.connect(&self.id, outbox);
+        Connection { inbox, number: room.socket_count, room: self.room.clone() }
     }
 
     /// Relays a message to another participant.
@@ -123,9 +128,9 @@ impl Participant {
     /// `Invalid`; `TooLarge`, `Unsupported` or `RateLimited` if the limits reject the offer.
     pub fn offer(&self, offer: RoomOffer) -> Result<RoomTransfer> {
         let shared = self.room.lock().shared.clone();
-        let id = offer.transfer_id.as_deref().map_or_else(|| shared.random_hex(16), normalize_id);
-        if !offer::is_hex(&id, 32) {
-            return Err(Error::invalid("transfer_id: expected 32 hexadecimal digits"));
+        let id = offer.transfer_id.as_deref().map_or_else(|| shared.random_uuid(), str::to_ascii_lowercase);
+        if !offer::is_uuid(&id) && !offer::is_hex(&id, 32) {
+            return Err(Error::invalid("transfer_id: expected a UUID, or 32 hexadecimal digits"));
         }
         let hash = validate_field("file_hash", &offer.file_hash)?;
         let hash_signature = validate_field("hash_signature", &offer.hash_signature)?;
@@ -208,10 +213,11 @@ impl Participant {
     /// Accepts an offer. For an offer made to everyone, returns a separate transfer for this participant.
     ///
     /// # Errors
-    /// `RateLimited` if too many transfers are running.
+    /// `RateLimited` if too many transfers are running; `Invalid` if the delivery is not possible.
     pub fn accept(&self, transfer_id: &str, accept: &RoomAccept) -> Result<RoomTransfer> {
         validate_field("signature", &accept.signature)?;
         let mut room = self.room.lock();
+        check_delivery(&room.transfers[room.find(&self.id, transfer_id)?], accept)?;
         let index = self.find_or_create_receiving_transfer(&mut room, transfer_id, true)?;
         let now = room.now().tick;
         let address = |id: &str| room.person(id)?.sockets.last()?.browser_address;
@@ -224,6 +230,9 @@ impl Participant {
         let transfer = &mut room.transfers[index];
         transfer.require_not_stopped()?;
         transfer.relay.is_in_order |= accept.verifies;
+        let default_delivery = accept.signature.is_some().then_some(RoomDelivery::Http);
+        transfer.delivery = accept.delivery.or(transfer.delivery).or(default_delivery);
+        transfer.next_chunk = accept.chunk_index.unwrap_or(transfer.next_chunk);
         let entry = &mut transfer.entry;
         entry.verifies |= accept.verifies;
         if !entry.accepted {
@@ -322,7 +331,7 @@ impl Participant {
             self.find_as_sender(&room, transfer_id)?;
         }
         let who = if room.transfers[index].entry.sender_id == self.id { "sender" } else { "receiver" };
-        for transfer in transfer_and_children(&mut room, index) {
+        for transfer in transfer_and_children(&mut room, index, &self.id) {
             transfer.cancel_on_request(format!("the {who} canceled the transfer"));
         }
         room.update_all();
@@ -348,7 +357,7 @@ impl Participant {
             let is_sender = transfer.entry.sender_id == self.id;
             // An error from the sender does not fail a transfer that has already ended, unless the receiver
             // verifies the content. A download that a browser has completed therefore stays completed.
-            let unfinished = transfer_and_children(&mut room, index)
+            let unfinished = transfer_and_children(&mut room, index, &self.id)
                 .filter(|t| !is_sender || !t.has_ended() || t.entry.verifies);
             unfinished.for_each(|transfer| {
                 transfer.fail(ErrorCode::TransferFailed, offer::sanitize_reason(message))
@@ -400,10 +409,34 @@ impl Participant {
     }
 }
 
-/// Returns the transfer at `index`. If it is an offer made to everyone, also returns the transfers that were
-/// created from it.
-fn transfer_and_children(room: &mut Room, index: usize) -> impl Iterator<Item = &mut Transfer> {
-    let id = room.transfers[index].entry.transfer_id.clone();
+/// Checks that the content can be delivered as `accept` asks.
+fn check_delivery(transfer: &Transfer, accept: &RoomAccept) -> Result<()> {
+    let uses_socket = accept.delivery.is_some_and(|delivery| delivery != RoomDelivery::Http);
+    if uses_socket && (accept.sealed || !transfer.fits_socket()) {
+        return Err(unfit_for_socket_error());
+    }
+    if accept.chunk_index > Some(transfer.entry.total_chunks) {
+        return Err(Error::invalid("chunk_index: past the end of the file"));
+    }
+    Ok(())
+}
+
+pub(crate) fn unfit_for_socket_error() -> Error {
+    Error::invalid(format!(
+        "a WebSocket only carries unsealed chunks of up to {MAX_SOCKET_CHUNK_BYTES} bytes"
+    ))
+}
+
+/// Returns the transfer at `index`. If `participant` is its sender and knows it by the ID of an offer,
+/// returns that offer and all transfers that were created from it.
+fn transfer_and_children<'a>(
+    room: &'a mut Room,
+    index: usize,
+    participant: &str,
+) -> impl Iterator<Item = &'a mut Transfer> {
+    let transfer = &room.transfers[index];
+    let is_sender = transfer.entry.sender_id == participant;
+    let id = if is_sender { transfer.public_id().to_owned() } else { transfer.entry.transfer_id.clone() };
     room.transfers.iter_mut().filter(move |t| t.entry.transfer_id == id || t.entry.offer_id == id)
 }
 

@@ -40,6 +40,17 @@ pub(crate) struct Relay {
     /// relay.
     pub(crate) is_in_order: bool,
     pub(crate) checksums: Arc<Mutex<Checksums>>,
+    /// Set once the sender pushes chunks over its socket. Each slot then holds a chunk instead of a part.
+    pub(crate) push: Option<Push>,
+}
+
+/// The position of a sender who pushes chunks without waiting for requests.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Push {
+    /// The index after the highest one so far. Chunks from here on will arrive without being requested.
+    next_chunk: u64,
+    /// True if there was no slot for the highest chunk.
+    is_ahead: bool,
 }
 
 struct Reader {
@@ -86,6 +97,10 @@ impl Relay {
         self.readers.retain(|reader| !Arc::ptr_eq(&reader.wake, wake));
     }
 
+    pub(crate) fn remove_readers(&mut self) {
+        self.readers.clear();
+    }
+
     pub(crate) fn has_readers(&self) -> bool {
         !self.readers.is_empty()
     }
@@ -101,8 +116,29 @@ impl Relay {
 
     /// Returns the remainder of the part at `position`, if the part has arrived.
     pub(crate) fn bytes_at(&self, position: u64, layout: RoomPieces) -> Option<Bytes> {
-        let complete = self.slots.get(&(position / layout.wire_bytes()))?.complete.as_ref()?;
-        Some(complete.slice((position % layout.wire_bytes()) as usize..))
+        let slot_bytes = self.slot_bytes(layout);
+        let complete = self.slots.get(&(position / slot_bytes))?.complete.as_ref()?;
+        Some(complete.slice((position % slot_bytes) as usize..))
+    }
+
+    fn slot_bytes(&self, layout: RoomPieces) -> u64 {
+        if self.push.is_some() { layout.chunk_size.into() } else { layout.wire_bytes() }
+    }
+
+    /// Returns true if a pushed chunk has to wait for the receiver to make space. It never waits while an
+    /// earlier chunk is missing, because that chunk can only arrive behind it on the same socket.
+    pub(crate) fn is_too_early(&self, chunk: u64) -> bool {
+        self.push.is_some_and(|push| chunk >= push.next_chunk && !push.is_ahead)
+            && self.slots.values().all(|slot| slot.complete.is_some())
+    }
+
+    /// Records that the sender has pushed `chunk`, so that the chunks which it skipped are requested.
+    pub(crate) fn record_pushed(&mut self, chunk: u64) {
+        let Some(push) = self.push.filter(|push| chunk >= push.next_chunk) else { return };
+        for (_, skipped) in self.slots.range_mut(push.next_chunk..chunk) {
+            skipped.is_requested = false;
+        }
+        self.push = Some(Push { next_chunk: chunk + 1, is_ahead: !self.slots.contains_key(&chunk) });
     }
 
     /// Returns true if the transfer is waiting on the receiver, because every reader has bytes available.
@@ -143,14 +179,17 @@ impl Relay {
             self.window = None;
         }
         let parts_per_reader = self.window.as_ref().map_or(0, |parts| **parts / self.reader_count() - 1);
+        let slot_bytes = self.slot_bytes(layout);
+        let slots_per_reader = parts_per_reader * layout.wire_bytes() / slot_bytes;
         let needed = |reader: &Reader| {
-            let first = reader.range.start / layout.wire_bytes();
-            first..reader.range.end.div_ceil(layout.wire_bytes()).min(first + parts_per_reader)
+            let first = reader.range.start / slot_bytes;
+            first..reader.range.end.div_ceil(slot_bytes).min(first + slots_per_reader)
         };
         self.slots.retain(|part, _| self.readers.iter().any(|reader| needed(reader).contains(part)));
         for reader in &self.readers {
             for part in needed(reader) {
-                self.slots.entry(part).or_default();
+                let is_requested = self.push.is_some_and(|push| part >= push.next_chunk);
+                self.slots.entry(part).or_insert_with(|| Slot { is_requested, ..Slot::default() });
             }
             reader.wake.notify_one();
         }

@@ -12,6 +12,7 @@ use larder_policy::bucket::Bucket;
 use larder_rest_proto::{OpenedRoom, RoomEntry, RoomMessage, RoomParticipant, time};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
 
 /// A room closes after this time, as soon as no content is being read.
 const LIFETIME: Duration = Duration::from_secs(24 * 3600);
@@ -37,6 +38,10 @@ pub(crate) struct Room {
     pub(crate) bandwidth: Option<Bucket>,
     /// The number of part upload requests so far.
     pub(crate) upload_count: u64,
+    /// The number of sockets so far.
+    pub(crate) socket_count: u64,
+    /// Wakes the sockets that are waiting to push or deliver a chunk.
+    pub(crate) chunk_wake: Arc<Notify>,
     opened: Now,
     last_used_at: Tick,
     is_closed: bool,
@@ -75,6 +80,8 @@ impl Room {
             people: Vec::new(),
             transfers: Vec::new(),
             upload_count: 0,
+            socket_count: 0,
+            chunk_wake: Arc::default(),
             opened,
             last_used_at: opened.tick,
             is_closed: false,
@@ -204,7 +211,7 @@ impl Room {
             user: person.user_name().map(str::to_owned),
             online: !person.sockets.is_empty(),
         });
-        let transfers = self.transfers.iter().filter(|transfer| transfer.involves(id));
+        let transfers = self.transfers.iter().filter(|transfer| is_shown(&self.transfers, transfer, id));
         RoomEntry {
             room_id: self.id.clone(),
             expires_at: self.expires_at(),
@@ -223,15 +230,35 @@ impl Room {
         }
     }
 
-    /// Returns the index of a transfer that the participant is involved in.
+    /// Returns the index of a transfer that the participant is involved in. If several have this ID, prefers
+    /// a transfer to its offer, and then the oldest unfinished transfer.
     ///
     /// # Errors
     /// `NotFound`, including for other participants' transfers.
     pub(crate) fn find(&self, participant: &str, transfer_id: &str) -> Result<usize> {
         self.person(participant).ok_or_else(not_joined)?;
-        let found = self.index_of(&offer::normalize_id(transfer_id));
-        let found = found.filter(|index| self.transfers[*index].involves(participant));
+        let found = self.find_all(participant, transfer_id).into_iter().min_by_key(|index| {
+            let transfer = &self.transfers[*index];
+            (transfer.entry.receiver_id.is_none(), transfer.has_ended(), !transfer.entry.accepted)
+        });
         found.ok_or_else(|| Error::not_found("the transfer does not exist"))
+    }
+
+    /// Returns the indexes of all offers and transfers that the participant knows by this ID. A receiver can
+    /// always use the ID of the offer.
+    pub(crate) fn find_all(&self, participant: &str, transfer_id: &str) -> Vec<usize> {
+        let mut found = Vec::new();
+        for (index, transfer) in self.transfers.iter().enumerate() {
+            let entry = &transfer.entry;
+            let alias =
+                if entry.sender_id == participant { transfer.public_id() } else { entry.offer_id.as_str() };
+            let has_id = entry.transfer_id.eq_ignore_ascii_case(transfer_id)
+                || alias.eq_ignore_ascii_case(transfer_id);
+            if has_id && transfer.involves(participant) {
+                found.push(index);
+            }
+        }
+        found
     }
 
     pub(crate) fn index_of(&self, transfer_id: &str) -> Option<usize> {
@@ -305,19 +332,20 @@ impl Room {
         let was_running = transfer.is_running();
         let due = transfer.update(present, now);
         let has_changed = transfer.has_changed() || transfer.is_running() != was_running;
-        if let Some(message) = transfer.claim_message(now.tick) {
-            let text = serialize(&message);
-            let involved = self.people.iter_mut().filter(|person| transfer.involves(&person.id));
+        let message = transfer.claim_message(now.tick);
+        let transfer = &self.transfers[index];
+        if let Some(text) = message {
+            let involved =
+                self.people.iter_mut().filter(|person| is_shown(&self.transfers, transfer, &person.id));
             involved.for_each(|person| person.send(&text));
         }
-        let entry = &transfer.entry;
-        for part in due {
-            let first_chunk = part * entry.part_layout().chunks_per_part();
-            let chunks = entry.part_layout().chunks_per_part().min(entry.total_chunks - first_chunk);
-            let transfer_id = entry.transfer_id.clone();
-            let text = serialize(&RoomMessage::FileShareRequest { transfer_id, first_chunk, chunks });
-            let sender = self.people.iter_mut().filter(|person| person.id == entry.sender_id);
+        for slot in due {
+            let text = serialize(&transfer.request_message(slot));
+            let sender = self.people.iter_mut().filter(|person| person.id == transfer.entry.sender_id);
             sender.for_each(|person| person.send(&text));
+        }
+        if has_changed || transfer.relay.push.is_some() || transfer.has_chunks_to_deliver() {
+            self.chunk_wake.notify_waiters();
         }
         if has_changed {
             self.publish_senders();
@@ -387,6 +415,16 @@ impl Room {
             self.shared.senders.lock().remove(&self.id);
         }
     }
+}
+
+/// Returns true if the participant `id` is told about `transfer`. A transfer that has the same ID as its
+/// offer replaces the offer for its sender and its receiver, but the sender still learns when the offer ends.
+fn is_shown(all: &[Transfer], transfer: &Transfer, id: &str) -> bool {
+    if transfer.entry.receiver_id.is_some() || (transfer.entry.sender_id == id && transfer.has_ended()) {
+        return transfer.involves(id);
+    }
+    let mut own = all.iter().filter(|other| other.entry.receiver_id.is_some() && other.involves(id));
+    !own.any(|other| other.public_id() == transfer.public_id())
 }
 
 /// Returns true for a running transfer, or an offer to everyone that can still be accepted.

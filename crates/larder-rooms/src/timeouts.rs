@@ -30,6 +30,11 @@ impl RoomTimeouts {
         self.stall * 4
     }
 
+    /// Returns how long one transfer may hold up the other transfers that share its sender's socket.
+    pub(crate) fn starvation(self) -> Duration {
+        self.stall / 6
+    }
+
     /// Returns the time after which missing parts are requested again, in case a request was lost.
     pub(crate) fn request_retry(self) -> Duration {
         self.stall / 3

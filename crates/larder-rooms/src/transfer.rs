@@ -3,12 +3,16 @@
 //! [`State`] lists the states. Transitions come from participants' requests, from their presence, and from
 //! the clock. Permissions are checked in `participant`, not here.
 
+use crate::outbox::serialize;
 use crate::relay::Relay;
 use crate::{Now, RoomTimeouts};
 use larder_core::{Error, ErrorCode, Result};
 use larder_policy::transfer::precise_percent_of;
 use larder_policy::{Tick, TransferMeter};
-use larder_rest_proto::{RoomFile, RoomMessage, RoomStatus, RoomTransfer, time};
+use larder_rest_proto::{
+    MAX_SOCKET_CHUNK_BYTES, RoomDelivery, RoomFile, RoomMessage, RoomStatus, RoomTransfer, time,
+};
+use serde::Serialize;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +22,20 @@ const RECEIVER_ABSENCE_TIMEOUT: Duration = Duration::from_secs(5);
 const PERSON_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The error message of a transfer whose sender has left, or has been absent for too long.
 pub(crate) const SENDER_LEFT: &str = "the sender has left";
+
+/// A message about a transfer, with the fields that clients of the earlier specification expect at the top
+/// level. Source: `docs/guide/compatibility.md`.
+#[derive(Serialize)]
+struct Announcement<'a> {
+    #[serde(flatten)]
+    message: RoomMessage,
+    transfer_id: &'a str,
+    filename: &'a str,
+    size: u64,
+    chunks: u64,
+    status: RoomStatus,
+    progress_percent: f64,
+}
 
 /// A transfer, or an offer to everyone.
 pub(crate) struct Transfer {
@@ -32,6 +50,10 @@ pub(crate) struct Transfer {
     pub(crate) relay: Relay,
     /// A message that must be sent even if the status has not changed.
     pub(crate) notification: Option<Notification>,
+    /// How content reaches the receiver, or `None` while that is undecided.
+    pub(crate) delivery: Option<RoomDelivery>,
+    /// The next chunk to deliver over the receiver's socket.
+    pub(crate) next_chunk: u64,
     state: State,
     /// The number of plaintext bytes that the receiver has. It never decreases.
     done_bytes: u64,
@@ -160,6 +182,8 @@ impl Transfer {
             files,
             relay: Relay::default(),
             notification: Some(Notification::Offer),
+            delivery: None,
+            next_chunk: 0,
             state: State::Offered,
             done_bytes: 0,
             meter: TransferMeter::new(now, 0),
@@ -172,6 +196,33 @@ impl Transfer {
             parts_requested_at: now,
             announced: (RoomStatus::Pending, false, 0),
         }
+    }
+
+    /// Returns the ID that participants see. All transfers of an offer share its UUID, unless the offer is
+    /// sealed: its sender has to tell the receivers apart, because only some may get encrypted parts.
+    pub(crate) fn public_id(&self) -> &str {
+        let RoomTransfer { offer_id, transfer_id, offer_sealed, .. } = &self.entry;
+        if offer_id.contains('-') && !offer_sealed { offer_id } else { transfer_id }
+    }
+
+    /// Returns true if the content can travel over sockets.
+    pub(crate) fn fits_socket(&self) -> bool {
+        !self.entry.sealed && self.entry.chunk_size <= MAX_SOCKET_CHUNK_BYTES
+    }
+
+    /// Returns true if there is content left to deliver over the receiver's socket.
+    pub(crate) fn has_chunks_to_deliver(&self) -> bool {
+        let is_unread_empty_file = self.entry.file_size == 0 && !self.has_ended();
+        matches!(self.delivery, Some(RoomDelivery::Json | RoomDelivery::Binary))
+            && (self.next_chunk < self.entry.total_chunks || is_unread_empty_file)
+            && self.require_not_stopped().is_ok()
+    }
+
+    /// Returns true if the receiver has been waiting for the sender's bytes for a while.
+    pub(crate) fn is_starved(&self, now: Tick) -> bool {
+        self.wait == Wait::Bytes
+            && self.relay.has_readers()
+            && now.since(self.timer_started_at) >= self.timeouts.starvation()
     }
 
     /// Returns the status that participants see.
@@ -255,6 +306,7 @@ impl Transfer {
         };
         let (error_code, error) = self.error();
         RoomTransfer {
+            transfer_id: self.public_id().to_owned(),
             status,
             bytes_transferred: done,
             chunks_sent: if is_complete { total_chunks } else { done / u64::from(chunk_size) },
@@ -515,15 +567,28 @@ impl Transfer {
             || (self.status(), self.is_sender_absent()) != (self.announced.0, self.announced.1)
     }
 
-    /// Returns the message that is due, if any, and marks it as sent.
-    pub(crate) fn claim_message(&mut self, now: Tick) -> Option<RoomMessage> {
+    /// Returns the message that asks the sender for the content of a slot.
+    pub(crate) fn request_message(&self, slot: u64) -> RoomMessage {
+        let transfer_id = self.public_id().to_owned();
+        if self.relay.push.is_some() {
+            return RoomMessage::FileShareResend { transfer_id, chunk_index: slot };
+        }
+        let chunks_per_part = self.entry.part_layout().chunks_per_part();
+        let first_chunk = slot * chunks_per_part;
+        let chunks = chunks_per_part.min(self.entry.total_chunks - first_chunk);
+        RoomMessage::FileShareRequest { transfer_id, first_chunk, chunks }
+    }
+
+    /// Returns the text of the message that is due, if any, and marks it as sent.
+    pub(crate) fn claim_message(&mut self, now: Tick) -> Option<String> {
         let has_progressed = self.done_bytes != self.announced.2;
         if !(self.has_changed() || (has_progressed && self.meter.claim_report(now))) {
             return None;
         }
         self.announced = (self.status(), self.is_sender_absent(), self.done_bytes);
         let transfer = self.snapshot(now);
-        Some(match (self.notification.take(), transfer.status) {
+        let RoomTransfer { status, progress_percent, .. } = transfer;
+        let message = match (self.notification.take(), status) {
             (Some(Notification::Offer), _) => RoomMessage::FileShareOffer { transfer },
             (Some(Notification::Accept), _) => RoomMessage::FileShareAccept { transfer },
             (_, RoomStatus::Completed) => RoomMessage::FileShareComplete { transfer },
@@ -531,6 +596,15 @@ impl Transfer {
                 RoomMessage::FileShareReject { reason: transfer.error.clone(), transfer }
             }
             _ => RoomMessage::FileShareProgress { transfer },
-        })
+        };
+        Some(serialize(&Announcement {
+            message,
+            transfer_id: &self.entry.offer_id,
+            filename: &self.entry.filename,
+            size: self.entry.file_size,
+            chunks: self.entry.total_chunks,
+            status,
+            progress_percent,
+        }))
     }
 }

@@ -15,10 +15,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::{Error as SocketError, Message};
 use tracing::Instrument;
 
 /// Maximum message size for a client that only listens, in bytes. Its control frames are at most 125 bytes.
@@ -181,6 +181,7 @@ impl Socket {
                 Some(Ok(Message::Ping(_) | Message::Pong(_))) => {}
                 Some(Ok(Message::Text(text))) => return Ok(Received::Text(text.as_str().to_owned())),
                 Some(Ok(Message::Binary(bytes))) => return Ok(Received::Binary(bytes)),
+                Some(Err(SocketError::Capacity(_))) => return Err(CloseReason::Close(CloseCode::Size)),
                 _ => return Err(CloseReason::Disconnected),
             }
         }
@@ -190,6 +191,26 @@ impl Socket {
             return Err(CloseReason::Disconnected);
         }
         self.send(Message::Ping(Bytes::new())).await.map(|()| Received::Heartbeat)
+    }
+
+    /// Sends heartbeats without reading, which applies back pressure to the client. Returns when the
+    /// connection fails or the server shuts down.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn hold(&mut self) -> CloseReason {
+        loop {
+            tokio::select! {
+                _ = self.shutdown.wait_for(|shutdown| *shutdown) => {
+                    return CloseReason::Close(CloseCode::Away);
+                }
+                () = sleep_until(self.next_heartbeat) => {}
+            }
+            self.next_heartbeat = Instant::now() + self.heartbeat;
+            if let Err(reason) = self.send(Message::Ping(Bytes::new())).await {
+                return reason;
+            }
+        }
     }
 
     /// Like [`Socket::receive`], for a client that is not expected to send anything. Returns at the next

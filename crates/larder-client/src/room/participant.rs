@@ -296,7 +296,10 @@ impl<'a> RoomClient<'a> {
                 // A receiver has no parts to send, so failing to queue the request is fine.
                 let _ = request_sender.try_send(PartRequest { transfer_id, first_chunk });
             }
-            RoomMessage::Signal { .. } | RoomMessage::Error { .. } | RoomMessage::Unknown => {}
+            RoomMessage::FileShareResend { .. }
+            | RoomMessage::Signal { .. }
+            | RoomMessage::Error { .. }
+            | RoomMessage::Unknown => {}
         }
         Ok(false)
     }

@@ -363,7 +363,7 @@ impl Receiver<'_> {
         if !entry.accepted {
             let signature =
                 Some(self.room.keys.sign(&entry.offer_id, Statement::Accept { is_encrypted: true }));
-            let accept = RoomAccept { sealed: true, signature, verifies: true };
+            let accept = RoomAccept { sealed: true, signature, verifies: true, ..RoomAccept::default() };
             let accepted =
                 self.room.call(Method::POST, &transfer_path(&transfer_id, "/accept"), json(&accept)).await;
             RoomTransfer { transfer_id, .. } =

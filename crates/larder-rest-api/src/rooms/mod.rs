@@ -1,10 +1,11 @@
 //! The HTTP endpoints for rooms. All room logic is in `larder-rooms`.
-//! `content` relays file content, `socket` relays messages, and `archive` packs several files into an archive
-//! for a browser.
-//! These endpoints take no `Idempotency-Key`. Clients choose the IDs, so retries are already idempotent.
+//! `content` relays file content, `socket` relays messages and the chunks that `frames` encodes, and
+//! `archive` packs several files into an archive for a browser. These endpoints take no `Idempotency-Key`.
+//! Clients choose the IDs, so retries are already idempotent.
 
 mod archive;
 pub(crate) mod content;
+mod frames;
 pub(crate) mod socket;
 
 use crate::Rest;
@@ -154,6 +155,7 @@ pub(crate) fn accept(call: &ApiCall) -> HandlerResult {
 
 pub(crate) fn reject(call: &ApiCall) -> HandlerResult {
     let RoomReject { reason } = call.json()?;
+    let reason = reason.or(call.query()?.text("reason")?);
     transfer_reply(participant(call)?.reject(call.param("transfer_id"), reason.as_deref()))
 }
 

@@ -1,13 +1,15 @@
 //! A room participant's WebSocket. A rejected message gets an error reply, and the socket stays open.
 
+use super::frames::{self, CHUNK_TYPE};
 use super::{participant, room_failure, room_service};
 use crate::call::{ApiCall, json};
+use bytes::Bytes;
 use http::{Response, request};
 use larder_api_common::notifications::{CloseReason, Received, Socket, Upgrade, upgrade_required};
 use larder_api_common::{Body, Failure};
 use larder_http::UserQueue;
-use larder_rest_proto::{ParticipantMessage, RoomMessage, RoomReject, RoomReport};
-use larder_rooms::Connection;
+use larder_rest_proto::{MAX_SOCKET_CHUNK_BYTES, ParticipantMessage, RoomMessage, RoomReject, RoomReport};
+use larder_rooms::{ChunkFeed, Connection, DeliveredChunk, Participant, PushedChunk};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +17,11 @@ use tokio::time::{Instant, sleep_until};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
-/// Maximum message size in bytes. An offer with a longer file list must be made over HTTP.
-const MAX_MESSAGE_BYTES: usize = 64 << 10;
+/// Maximum message size in bytes, which fits the largest chunk in base64. An offer with a longer file list
+/// must be made over HTTP.
+const MAX_MESSAGE_BYTES: usize = MAX_SOCKET_CHUNK_BYTES as usize * 3 / 2;
+/// Chunks of at least this size are limited by bandwidth instead of [`MIN_MESSAGE_INTERVAL`].
+const MIN_BULK_BYTES: usize = 16 << 10;
 /// Maximum size of a `SIGNAL` message in bytes.
 const MAX_SIGNAL_BYTES: usize = 16 << 10;
 /// Minimum interval between messages, so that a socket cannot cause more work than HTTP requests could.
@@ -36,55 +41,117 @@ pub(crate) fn open(
     let is_browser = call.room_token.as_ref().is_some_and(|token| token.is_cookie);
     let browser_address = call.request_client().filter(|_| is_browser).map(|client| client.address);
     // Connect before responding, so that the participant is already online for its next request.
-    let connection = participant(&call)?.connect(browser_address);
+    let person = participant(&call)?;
+    let connection = person.connect(browser_address);
     Ok(upgrade.open(&api, MAX_MESSAGE_BYTES, move |mut socket| async move {
-        let Err(reason) = serve(&mut socket, connection, Arc::new(call), queue).await;
+        let Err(reason) = serve(&mut socket, person, connection, Arc::new(call), queue).await;
         socket.close(reason).await;
     }))
 }
 
+/// A message from the participant.
+struct Frame {
+    bytes: Bytes,
+    is_binary: bool,
+}
+
+impl Frame {
+    /// Returns the JSON object, and the raw content after it.
+    fn split(&self) -> (&[u8], &[u8]) {
+        if self.is_binary { frames::split(&self.bytes) } else { (&self.bytes[..], &[]) }
+    }
+}
+
+/// What a socket handles besides the room's messages.
+enum Event {
+    Received(Received),
+    /// The participant's last chunk has been relayed or rejected.
+    Pushed(larder_core::Result<()>),
+    Deliver(Box<DeliveredChunk>),
+}
+
 async fn serve(
     socket: &mut Socket,
+    person: Participant,
     mut connection: Connection,
     call: Arc<ApiCall>,
     queue: UserQueue,
 ) -> Result<Infallible, CloseReason> {
     socket.limit_silence(connection.silence_timeout());
+    let mut feed = person.chunk_feed(&connection);
+    let mut pushing: Option<PushedChunk> = None;
     let mut next_allowed_at = Instant::now();
     loop {
-        let received = tokio::select! {
+        let event = tokio::select! {
+            // A chunk must not overtake the messages that announce its transfer.
+            biased;
             text = connection.next() => {
                 let Some(text) = text else { return Err(close_reason(&call)) };
                 socket.send(Message::text(text)).await?;
                 continue;
             }
-            received = socket.receive() => received?,
+            event = next_event(socket, &mut feed, &person, pushing.as_ref()) => event?,
         };
-        let text = match received {
-            Received::Heartbeat => continue,
-            Received::Text(text) => text,
-            Received::Binary(_) => return Err(CloseReason::Close(CloseCode::Unsupported)),
+        let frame = match event {
+            Event::Received(Received::Heartbeat) => continue,
+            Event::Received(Received::Text(text)) => Frame { bytes: text.into(), is_binary: false },
+            Event::Received(Received::Binary(bytes)) => Frame { bytes, is_binary: true },
+            Event::Pushed(result) => {
+                let transfer_id = pushing.take().map(|chunk| chunk.transfer_id);
+                if let Err(error) = result {
+                    socket.send(error_message(room_failure(error), transfer_id)).await?;
+                }
+                continue;
+            }
+            Event::Deliver(chunk) => {
+                socket.send(frames::encode(&chunk)).await?;
+                continue;
+            }
         };
-        sleep_until(next_allowed_at).await;
-        next_allowed_at = Instant::now() + MIN_MESSAGE_INTERVAL;
-        let message = json::<ParticipantMessage>(text.as_bytes());
+        let message = json::<ParticipantMessage>(frame.split().0);
         let transfer_id = message.as_ref().ok().and_then(|message| message.transfer_id.clone());
         let call = call.clone();
-        if let Err(failure) =
-            queue.call_checked(move || handle_message(&call, &message?, text.as_bytes())).await
-        {
-            let problem = failure.into_problem();
-            let error = RoomMessage::Error {
-                status: problem.status,
-                code: problem.code,
-                params: problem.params,
-                message: problem.detail,
-                transfer_id,
-            };
-            let text = serde_json::to_string(&error).expect("plain values serialize to JSON");
-            socket.send(Message::text(text)).await?;
+        match queue.call_checked(move || handle_message(&call, &message?, &frame)).await {
+            Ok(chunk) => pushing = chunk,
+            Err(failure) => socket.send(error_message(failure, transfer_id)).await?,
+        }
+        if pushing.as_ref().is_none_or(|chunk| chunk.bytes.len() < MIN_BULK_BYTES) {
+            sleep_until(next_allowed_at).await;
+            next_allowed_at = Instant::now() + MIN_MESSAGE_INTERVAL;
         }
     }
+}
+
+/// Waits for the next event. The socket is not read while a chunk is waiting for space in the relay.
+async fn next_event(
+    socket: &mut Socket,
+    feed: &mut ChunkFeed,
+    person: &Participant,
+    pushing: Option<&PushedChunk>,
+) -> Result<Event, CloseReason> {
+    let incoming = async {
+        let Some(chunk) = pushing else { return socket.receive().await.map(Event::Received) };
+        tokio::select! {
+            result = person.push_chunk(chunk) => Ok(Event::Pushed(result)),
+            reason = socket.hold() => Err(reason),
+        }
+    };
+    tokio::select! {
+        event = incoming => event,
+        chunk = feed.next() => Ok(Event::Deliver(Box::new(chunk))),
+    }
+}
+
+fn error_message(failure: Failure, transfer_id: Option<String>) -> Message {
+    let problem = failure.into_problem();
+    let error = RoomMessage::Error {
+        status: problem.status,
+        code: problem.code,
+        params: problem.params,
+        message: problem.detail,
+        transfer_id,
+    };
+    Message::text(serde_json::to_string(&error).expect("plain values serialize to JSON"))
 }
 
 /// Returns the close reason for a socket that its room has dropped.
@@ -94,13 +161,19 @@ fn close_reason(call: &ApiCall) -> CloseReason {
     CloseReason::Close(if is_open { CloseCode::Again } else { CloseCode::Normal })
 }
 
-/// Handles a message. `text` is the complete raw message.
-fn handle_message(call: &ApiCall, message: &ParticipantMessage, text: &[u8]) -> Result<(), Failure> {
+/// Handles a message, or returns it if it is a chunk.
+fn handle_message(
+    call: &ApiCall,
+    message: &ParticipantMessage,
+    frame: &Frame,
+) -> Result<Option<PushedChunk>, Failure> {
+    let (text, raw) = frame.split();
     let sender = participant(call)?;
     let id = message.transfer_id.as_deref().unwrap_or_default();
-    let result = match message.kind.as_str() {
+    let result = match message.kind.as_deref().unwrap_or(CHUNK_TYPE) {
+        CHUNK_TYPE => return frames::decode(text, raw).map(Some),
         "FILE_SHARE_OFFER" => sender.offer(json(text)?).map(drop),
-        "FILE_SHARE_ACCEPT" => sender.accept(id, &json(text)?).map(drop),
+        "FILE_SHARE_ACCEPT" => sender.accept(id, &json(text)?).and_then(|_| sender.prefer_socket(id)),
         "FILE_SHARE_REJECT" => sender.reject(id, json::<RoomReject>(text)?.reason.as_deref()).map(drop),
         "FILE_SHARE_PROGRESS" => sender.report(id, &json(text)?).map(drop),
         // Ignore this message if it comes from the file's sender, because only the server and the receiver
@@ -113,5 +186,5 @@ fn handle_message(call: &ApiCall, message: &ParticipantMessage, text: &[u8]) -> 
         "SIGNAL" => sender.signal(message.to.as_deref().unwrap_or_default(), json(text)?),
         _ => return Err(Failure::invalid("type", "unknown message")),
     };
-    result.map_err(room_failure)
+    result.map(|()| None).map_err(room_failure)
 }

@@ -3,7 +3,7 @@
 use crate::access::AccessRule::{AnyCredentials, Participant, Public, RoomCreator};
 use crate::endpoint::Endpoint;
 use crate::files::events::needs_socket;
-use crate::parameters::ParameterFormat::OneOf;
+use crate::parameters::ParameterFormat::{OneOf, Text};
 use crate::rooms::{self, content};
 use larder_api_common::MAX_BODY_BYTES;
 use larder_rest_proto::{
@@ -38,7 +38,7 @@ pub(super) const ROOM_ENDPOINTS: &[Endpoint] = &[
     Endpoint::new("DELETE", "/api/rooms/{room_id}", RoomCreator, rooms::close)
         .summary("Closes a room and stops all of its transfers."),
     Endpoint::new("GET", "/api/rooms/{room_id}/ws", Participant, needs_socket)
-        .summary("Opens a participant's WebSocket, over which the server requests chunks from a sender.")
+        .summary("Opens a participant's WebSocket, which carries messages and optionally chunks.")
         .opens_socket(),
     Endpoint::new("GET", "/api/rooms/{room_id}/file-transfers", Participant, rooms::transfers)
         .summary("Lists the offers made to everyone, and the transfers that the caller sends or receives.")
@@ -51,13 +51,13 @@ pub(super) const ROOM_ENDPOINTS: &[Endpoint] = &[
         .returns::<RoomTransfer>(201),
     Endpoint::new("POST", transfer_path!("/accept"), Participant, rooms::accept)
         .summary(
-            "Accepts an offer. For an offer made to everyone, the response is a new transfer with its own \
-             ID.",
+            "Accepts an offer. For an offer made to everyone, the response is the caller's own transfer.",
         )
         .takes::<RoomAccept>()
         .returns::<RoomTransfer>(200),
     Endpoint::new("POST", transfer_path!("/reject"), Participant, rooms::reject)
         .summary("Rejects an offer.")
+        .query(&[("reason", Text, "The reason, if the body has none.")])
         .takes::<RoomReject>()
         .returns::<RoomTransfer>(200),
     Endpoint::new("POST", transfer_path!("/pause"), Participant, rooms::pause)

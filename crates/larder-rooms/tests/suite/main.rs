@@ -1,5 +1,6 @@
 //! Tests rooms with a manual clock.
 
+mod chunks;
 mod limits;
 mod relay;
 mod states;

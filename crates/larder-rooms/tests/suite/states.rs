@@ -30,7 +30,7 @@ fn transfer_json_matches_the_original_spec() {
     let mut content = receiver.participant.read(&id, 0..85 << 16).expect("it can be read");
     sender.serve(&id, &test_bytes(10 << 20), &mut content);
     let expected = json!({
-        "transfer_id": "0f3c9be1d2a84c57b6e0a1f29d7c8e35",
+        "transfer_id": "0f3c9be1-d2a8-4c57-b6e0-a1f29d7c8e35",
         "room_id": "room_123",
         "sender_id": "user1@example.com",
         "receiver_id": "user2@example.com",
@@ -270,7 +270,7 @@ fn unaccepted_or_paused_transfer_expires_after_an_hour() {
     server.advance_secs(3599);
     assert_eq!([ben.status(&unused), ben.status(&id)], [Pending, Paused]);
     server.advance_secs(1);
-    assert_eq!([&unused, &id, &used].map(|id| ben.status(id)), [Failed, Failed, Pending]);
+    assert_eq!([&unused, &id, &used].map(|id| anna.status(id)), [Failed, Failed, Pending]);
 }
 
 /// Cleanup Latency: < 1 second after completion

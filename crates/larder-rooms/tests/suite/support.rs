@@ -112,7 +112,11 @@ impl Server {
 }
 
 impl Person {
-    pub fn offer(&self, offer: RoomOffer) -> String {
+    /// Makes an offer. Like Larder's clients, chooses an ID that gives each receiver a separate ID.
+    pub fn offer(&self, mut offer: RoomOffer) -> String {
+        let mut id = [0; 16];
+        sequential_bytes(&mut id);
+        offer.transfer_id.get_or_insert_with(|| larder_core::hex::encode(&id));
         self.participant.offer(offer).expect("the offer is valid").transfer_id
     }
 

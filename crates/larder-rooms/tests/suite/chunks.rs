@@ -1,0 +1,199 @@
+//! Tests transfers whose content travels over sockets, and IDs that stay the same for all receivers.
+
+use crate::support::{Person, ROOM, Server, error_kind, file_offer, read_available, test_bytes};
+use futures_util::FutureExt;
+use larder_core::{ErrorKind, Result};
+use larder_rest_proto::RoomStatus::{Cancelled, Completed, Failed, Paused, Pending};
+use larder_rest_proto::{RoomAccept, RoomMessage};
+use larder_rooms::{ChunkFeed, PushedChunk, RoomLimits};
+
+const CHUNK_BYTES: usize = 1 << 16;
+/// The number of chunks that a transfer buffers.
+const WINDOW: usize = 7 * 15;
+
+/// Offers a file to everyone, and lets the server choose the ID.
+fn offer(sender: &Person, file: &[u8]) -> String {
+    sender.participant.offer(file_offer(file.len())).expect("the offer is valid").transfer_id
+}
+
+fn feed(receiver: &Person) -> ChunkFeed {
+    receiver.participant.chunk_feed(receiver.socket.as_ref().expect("it is online"))
+}
+
+/// Accepts an offer over the socket, and starts reading.
+fn accept(receiver: &Person, id: &str) -> ChunkFeed {
+    assert_eq!(receiver.accept(id), id);
+    receiver.participant.prefer_socket(id).expect("it is accepted");
+    let mut feed = feed(receiver);
+    assert!(drain(&mut feed).is_empty());
+    feed
+}
+
+fn drain(feed: &mut ChunkFeed) -> Vec<u8> {
+    let chunks: Vec<_> = std::iter::from_fn(|| feed.next().now_or_never()).map(|chunk| chunk.bytes).collect();
+    chunks.concat()
+}
+
+/// Returns `None` if the chunk has to wait.
+fn try_push(
+    sender: &Person,
+    id: &str,
+    file: &[u8],
+    index: usize,
+    checksum_matches: bool,
+) -> Option<Result<()>> {
+    let bytes = file.chunks(CHUNK_BYTES).nth(index).unwrap_or_default().to_vec().into();
+    let chunk = PushedChunk { transfer_id: id.to_owned(), index: index as u64, bytes, checksum_matches };
+    sender.participant.push_chunk(&chunk).now_or_never()
+}
+
+#[track_caller]
+fn push(sender: &Person, id: &str, file: &[u8], indexes: impl IntoIterator<Item = usize>) {
+    for index in indexes {
+        try_push(sender, id, file, index, true).expect("it does not wait").expect("the chunk is valid");
+    }
+}
+
+/// Sends the chunks that the room asks for again, and returns their indexes.
+fn resend(sender: &mut Person, id: &str, file: &[u8]) -> Vec<usize> {
+    let mut indexes = Vec::new();
+    for message in sender.messages() {
+        if let RoomMessage::FileShareResend { chunk_index, .. } = message {
+            indexes.push(chunk_index as usize);
+        }
+    }
+    push(sender, id, file, indexes.clone());
+    indexes
+}
+
+#[test]
+fn sender_waits_while_the_window_is_full() {
+    let (server, mut anna, ben) = Server::with_two_participants(RoomLimits::default());
+    let file = test_bytes(WINDOW * CHUNK_BYTES + 1);
+    let id = offer(&anna, &file);
+    let mut feed = accept(&ben, &id);
+    anna.participant.set_paused(&id, true).expect("it can be paused");
+    push(&anna, &id, &file, 0..WINDOW);
+    server.advance_secs(600);
+    assert!(drain(&mut feed).is_empty() && try_push(&anna, &id, &file, WINDOW, true).is_none());
+    ben.participant.set_paused(&id, false).expect("it can be resumed");
+    let mut received = drain(&mut feed);
+    push(&anna, &id, &file, [WINDOW]);
+    received.extend(drain(&mut feed));
+    assert!(received == file && resend(&mut anna, &id, &file).is_empty());
+    assert_eq!([anna.status(&id), ben.status(&id)], [Completed; 2]);
+}
+
+#[test]
+fn corrupted_chunk_is_requested_again_without_blocking_the_socket() {
+    let (_server, mut anna, ben) = Server::with_two_participants(RoomLimits::default());
+    let file = test_bytes(WINDOW * CHUNK_BYTES + 1);
+    let id = offer(&anna, &file);
+    let mut feed = accept(&ben, &id);
+    assert_eq!(try_push(&anna, &id, &file, 0, false).map(error_kind), Some(ErrorKind::Invalid));
+    push(&anna, &id, &file, 1..=WINDOW);
+    let mut received = Vec::new();
+    for missing in [0, WINDOW] {
+        assert_eq!(resend(&mut anna, &id, &file), [missing]);
+        received.extend(drain(&mut feed));
+    }
+    assert!(received == file);
+}
+
+#[test]
+fn invalid_chunks_are_rejected() {
+    let (_server, anna, ben) = Server::with_two_participants(RoomLimits::default());
+    let id = offer(&anna, b"hello");
+    assert_eq!(try_push(&anna, &id, b"hello", 0, true).map(error_kind), Some(ErrorKind::Conflict));
+    let _feed = accept(&ben, &id);
+    assert_eq!(try_push(&ben, &id, b"hello", 0, true).map(error_kind), Some(ErrorKind::Denied));
+    for index in [usize::MAX, 0, 0, 0, 0] {
+        assert_eq!(try_push(&anna, &id, b"too long", index, true).map(error_kind), Some(ErrorKind::Invalid));
+    }
+    assert_eq!(ben.status(&id), Failed);
+}
+
+#[test]
+fn receiver_resumes_on_its_new_socket() {
+    let (server, mut anna, mut ben) = Server::with_two_participants(RoomLimits::default());
+    let file = test_bytes(3 * CHUNK_BYTES);
+    let id = offer(&anna, &file);
+    let mut old_feed = accept(&ben, &id);
+    push(&anna, &id, &file, 0..2);
+    assert!(drain(&mut old_feed) == file[..2 * CHUNK_BYTES]);
+    drop(old_feed);
+    ben.socket = None;
+    server.advance_secs(5);
+    assert_eq!(anna.status(&id), Paused);
+    ben.connect();
+    let mut feed = feed(&ben);
+    drain(&mut feed);
+    push(&anna, &id, &file, [2]);
+    assert!(drain(&mut feed) == file[2 * CHUNK_BYTES..]);
+
+    // The second chunk was lost with the old connection.
+    let again = RoomAccept { chunk_index: Some(1), ..RoomAccept::default() };
+    ben.participant.accept(&id, &again).expect("it can be accepted again");
+    drain(&mut feed);
+    assert_eq!(resend(&mut anna, &id, &file), [1, 2]);
+    assert!(drain(&mut feed) == file[CHUNK_BYTES..]);
+}
+
+#[test]
+fn stalled_receiver_does_not_starve_the_others() {
+    let (server, mut anna, ben) = Server::with_two_participants(RoomLimits::default());
+    let cleo = server.join(ROOM, None, None);
+    let file = test_bytes((WINDOW + 2) * CHUNK_BYTES);
+    let id = offer(&anna, &file);
+    let [mut fast, mut stalled] = [&ben, &cleo].map(|receiver| accept(receiver, &id));
+    push(&anna, &id, &file, 0..WINDOW);
+    let start = drain(&mut fast);
+    assert!(try_push(&anna, &id, &file, WINDOW, true).is_none());
+    server.advance_secs(5);
+    push(&anna, &id, &file, WINDOW..WINDOW + 2);
+    assert!([start, drain(&mut fast)].concat() == file);
+    let start = drain(&mut stalled);
+    resend(&mut anna, &id, &file);
+    assert!([start, drain(&mut stalled)].concat() == file);
+}
+
+#[test]
+fn either_side_can_use_http() {
+    let (server, mut anna, ben) = Server::with_two_participants(RoomLimits::default());
+    let cleo = server.join(ROOM, None, None);
+    let file = test_bytes(20 * CHUNK_BYTES + 1);
+    for is_pushed in [false, true] {
+        let id = offer(&anna, &file);
+        let mut feed = accept(&ben, &id);
+        let mut download = cleo.read_from(&cleo.accept(&id), 7);
+        if is_pushed {
+            push(&anna, &id, &file, 0..=20);
+        } else {
+            anna.send_requested(&id, &file);
+        }
+        assert!(drain(&mut feed) == file);
+        assert!(read_available(&mut download).expect("it continues") == file[7..]);
+    }
+}
+
+#[test]
+fn empty_file_completes_without_chunks() {
+    let (_server, anna, ben) = Server::with_two_participants(RoomLimits::default());
+    let id = offer(&anna, b"");
+    let _feed = accept(&ben, &id);
+    assert_eq!(anna.status(&id), Completed);
+}
+
+#[test]
+fn receivers_who_share_an_id_only_control_their_own_transfer() {
+    let (server, anna, ben) = Server::with_two_participants(RoomLimits::default());
+    let [cleo, dora] = [(); 2].map(|()| server.join(ROOM, None, None));
+    let id = offer(&anna, b"hello");
+    let _feeds = [&ben, &cleo].map(|receiver| accept(receiver, &id));
+    assert_eq!(ben.participant.room().transfers.len(), 1);
+    ben.participant.cancel(&id).expect("it can be canceled");
+    let statuses = || [&anna, &ben, &cleo, &dora].map(|person| person.status(&id));
+    assert_eq!(statuses(), [Pending, Cancelled, Pending, Pending]);
+    anna.participant.cancel(&id).expect("it can be canceled");
+    assert_eq!(statuses(), [Cancelled; 4]);
+}
