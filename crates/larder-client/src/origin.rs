@@ -18,7 +18,7 @@ use larder_device_proto::{
 };
 use larder_drive::Clock;
 use larder_policy::NetworkMode;
-use larder_rest_proto::{DeviceCommands, DeviceReport};
+use larder_rest_proto::{DeviceCommands, DeviceReport, TransferChange, TransferEntry};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -83,6 +83,15 @@ impl HttpOrigin {
     /// closed.
     pub fn report(&self, report: &DeviceReport) -> Result<DeviceCommands> {
         self.connection.call(Method::PUT, "/api/devices/current/report", report)
+    }
+
+    /// Reports the progress or the outcome of a transfer to this device.
+    ///
+    /// # Errors
+    /// The errors common to all [`Origin`] calls.
+    pub fn report_transfer(&self, id: &str, change: &TransferChange) -> Result<TransferEntry> {
+        let path = format!("/api/projects/{}/transfers/{}", self.project, percent::encoded(id));
+        self.connection.call(Method::PATCH, &path, change)
     }
 
     /// Sets the network mode. Going offline aborts the calls in progress.

@@ -76,6 +76,7 @@ pub mod signals;
 mod space;
 mod standby;
 pub mod time;
+mod wanted_files;
 
 use larder_core::Result;
 use run::DaemonPlan;

@@ -1,13 +1,14 @@
 //! Reports a device's status when its server requests it, and executes the commands that the user issued
 //! through the server.
 //!
-//! The device never sends a report unprompted. A remote command does the same as the corresponding local one,
-//! and must never lose content.
+//! The device only sends reports unprompted while it is fetching files for the server. A remote command does
+//! the same as the corresponding local one, and must never lose content.
 
 use crate::control::conflicts;
 use crate::control::handlers::RequestHandler;
 use crate::drive::open_drive::OpenDrive;
 use crate::remote::session::RemoteSession;
+use crate::wanted_files::WantedFiles;
 use larder_core::{DrivePath, Error, NodeId, Result};
 use larder_drive::fetch::{FetchCommand, FileFetch, PauseFlags};
 use larder_drive::{Drive, Fetcher};
@@ -37,25 +38,37 @@ pub async fn run(handler: Arc<RequestHandler>) {
     };
     // The first request may have arrived while the drive was being mounted.
     requests.mark_changed();
-    while requests.changed().await.is_ok() {
+    let mut wanted = WantedFiles::default();
+    loop {
+        let interval = wanted.report_interval();
+        tokio::select! {
+            changed = requests.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(interval.unwrap_or_default()), if interval.is_some() => {}
+        }
         let Some(stream_number) = *requests.borrow_and_update() else { continue };
         let started = Instant::now();
         let handler = handler.clone();
-        let result =
-            tokio::task::spawn_blocking(move || report_and_execute(handler.opened(), stream_number)).await;
-        if let Ok(Err(error)) = result {
-            tracing::debug!(%error, "failed to report device status");
-        }
+        let round = tokio::task::spawn_blocking(move || {
+            if let Err(error) = report_and_execute(handler.opened(), stream_number, &mut wanted) {
+                tracing::debug!(%error, "failed to report device status");
+            }
+            wanted
+        });
+        wanted = round.await.unwrap_or_default();
         tokio::time::sleep(started.elapsed() * PAUSE_FACTOR).await;
     }
 }
 
 /// Sends a report. If the response contains commands, executes them and reports again.
-fn report_and_execute(opened: &OpenDrive, stream_number: u64) -> Result<()> {
+fn report_and_execute(opened: &OpenDrive, stream_number: u64, fetching: &mut WantedFiles) -> Result<()> {
     let Some((session, fetcher)) = opened.remote_session().zip(opened.drive.fetcher()) else { return Ok(()) };
     let device = MirroredProject { opened, session, fetcher };
     for _ in 0..MAX_ROUNDS {
-        let DeviceCommands { commands } = session.http().report(&device.report(stream_number)?)?;
+        let DeviceCommands { commands, wanted } = session.http().report(&device.report(stream_number)?)?;
+        // A published folder reports too, but only a mount keeps fetched files.
+        if opened.settings.fetch_pinned {
+            fetching.update(&opened.drive, fetcher, session.http(), wanted);
+        }
         if commands.is_empty() {
             break;
         }

@@ -95,7 +95,8 @@ mod tests {
         let transfer: RoomTransfer = serde_json::from_value(transfer).expect("the transfer is valid");
         assert_eq!((transfer.status, transfer.error_code), (RoomStatus::Failed, None));
         let commands = json!({ "commands": [{ "action": "restart" }, { "action": "pause" }] });
-        let DeviceCommands { commands } = serde_json::from_value(commands).expect("the commands are valid");
+        let DeviceCommands { commands, .. } =
+            serde_json::from_value(commands).expect("the commands are valid");
         assert_eq!(commands, [DeviceCommand { action: DeviceAction::Pause, file: None }]);
     }
 }

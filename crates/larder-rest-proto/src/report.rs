@@ -104,6 +104,23 @@ pub struct DeviceCommands {
     /// The commands, oldest first. Each command is delivered only once.
     #[serde(deserialize_with = "known_commands")]
     pub commands: Vec<DeviceCommand>,
+    /// Up to 100 files that the device should fetch, most urgent first. Every response lists them again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub wanted: Vec<WantedFile>,
+}
+
+/// An unfinished transfer that was requested for a device with a priority.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct WantedFile {
+    /// The transfer to which the device reports its progress.
+    pub transfer_id: String,
+    /// The file ID.
+    pub file: u64,
+    /// The path that the file had when it was requested.
+    pub path: String,
+    /// From 1 to 10, where 10 is the most urgent.
+    pub priority: u8,
+    pub paused: bool,
 }
 
 /// Deserializes a list of commands, skipping any that this release does not understand.

@@ -152,8 +152,12 @@ pub enum TransferProtocol {
 /// A request to download a file.
 #[derive(Default, Serialize, Deserialize, ToSchema)]
 pub struct NewDownload {
-    /// The path of the file in the project.
+    /// The path of the file in the project. Required unless `file_id` is given.
+    #[serde(default)]
     pub file_path: String,
+    /// The `id` of the file, as an alternative to `file_path`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file_id: Option<String>,
     /// The expected BLAKE3 or SHA-256 hash of the file, as 64 hexadecimal digits. If the server does not know
     /// the file's hash yet, it checks the hash when the transfer finishes.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -165,8 +169,8 @@ pub struct NewDownload {
     /// The name or ID of the receiving device. Defaults to the device making the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub device_id: Option<String>,
-    /// The priority from 1 to 10, where 10 is the most urgent. Applications that send files can see it in the
-    /// transfer list.
+    /// The priority from 1 to 10, where 10 is the most urgent. With a priority, the receiving device's mount
+    /// fetches the file and reports the progress.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, maximum = 10)]
     pub priority: Option<u8>,
@@ -194,12 +198,12 @@ pub struct RequestedDownload {
 /// The metadata of a requested file.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct RequestedFile {
-    /// The path in the project.
+    /// The path in the project, with a leading slash if the request had one.
     pub path: String,
     /// The size in bytes.
     pub size: u64,
-    /// The BLAKE3 hash. Null if the server does not know it and the request did not provide it. The server
-    /// may not know the hash of a file that was just written.
+    /// The `file_hash` of the request, or else the BLAKE3 hash. Null if the server does not know that yet,
+    /// because the file was just written.
     pub hash: Option<String>,
     /// The media type, derived from the file name.
     pub mime_type: String,

@@ -1,8 +1,8 @@
 //! Tracks which devices are online, meaning that they have an open notification stream.
 //!
 //! The server requests status reports over these streams, but only while a user is viewing the device's
-//! status. Reports and pending commands are kept in memory and dropped with their stream, so the limit on the
-//! number of streams also bounds their memory use.
+//! status or has work for it. Reports and pending commands are kept in memory and dropped with their stream,
+//! so the limit on the number of streams also bounds their memory use.
 
 use larder_core::ProjectNumber;
 use larder_rest_proto::{DeviceCommand, DeviceReport};
@@ -99,14 +99,27 @@ impl OnlineDevices {
         is_accepted
     }
 
-    /// Stores a report, and returns the commands that were queued for its stream. Returns `None` if the
+    /// Requests a report about `project`, so that the device learns from the response which files to fetch.
+    pub fn request_report(&self, device: &str, project: ProjectNumber) {
+        for stream in self.0.lock().device_streams(device) {
+            if stream.project == project {
+                stream.request_report();
+            }
+        }
+    }
+
+    /// Stores a report, and returns the project and the queued commands of its stream. Returns `None` if the
     /// device has no stream with the stream number that the report quotes.
-    pub fn store_report(&self, device: &str, report: DeviceReport) -> Option<Vec<DeviceCommand>> {
+    pub fn store_report(
+        &self,
+        device: &str,
+        report: DeviceReport,
+    ) -> Option<(ProjectNumber, Vec<DeviceCommand>)> {
         let mut table = self.0.lock();
         let stream = table.streams.get_mut(&(device.to_owned(), report.number))?;
         stream.report = Some(report);
         stream.requested_at = None;
-        Some(std::mem::take(&mut stream.commands))
+        Some((stream.project, std::mem::take(&mut stream.commands)))
     }
 }
 

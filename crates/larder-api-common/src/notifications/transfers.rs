@@ -53,7 +53,7 @@ pub struct TransferNoticeData {
     /// Speed in megabits per second.
     speed_mbps: f64,
     eta_seconds: Option<u64>,
-    /// The BLAKE3 hash, if it is known.
+    /// The hash of the request, or else the BLAKE3 hash if it is known.
     hash: Option<String>,
     size: u64,
     completed_at: Option<String>,
@@ -74,7 +74,7 @@ impl TransferNotice {
             percent,
             speed_mbps: *speed_bytes_per_s as f64 * 8.0 / 1e6,
             eta_seconds,
-            hash: transfer.hash.clone(),
+            hash: transfer.receiver_hash(),
             size: file.total_bytes(),
             completed_at: transfer
                 .finished_at

@@ -50,7 +50,7 @@ pub struct OpenDrive {
     pub store: Arc<LogStore>,
     /// Garbage collection, scrub, rebuild and statistics.
     pub maintenance: Maintenance,
-    settings: StoreSettings,
+    pub(crate) settings: StoreSettings,
     /// The server's user and project services, opened on first use.
     services: Mutex<Option<Arc<Services>>>,
     /// Keeps a mirror in sync. `None` if the drive is not a mirror.

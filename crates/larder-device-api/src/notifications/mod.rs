@@ -48,15 +48,31 @@ pub(crate) async fn open(
         _ => error.into(),
     })?;
     let transfers = wants_transfers.then(|| TransferFeed::for_device(&service, &caller));
-    let listener =
-        Listener::new(service.project.clone(), caller, ResumePoint { cursor, rules_version }, slot.into());
+    let listener = Listener::new(
+        service.project.clone(),
+        caller.clone(),
+        ResumePoint { cursor, rules_version },
+        slot.into(),
+    );
     // A mount of the past must not report or take commands as if it were the device's mount of the project.
     let listener =
         if service.drive.past_time().is_some() { listener } else { listener.with_report_requests() };
+    let project = service.clone();
+    service.queue.call(move || announce_wanted_files(&project, &caller)).await?;
     Ok(match upgrade {
         Some(upgrade) => listener.serve(upgrade, DeviceNotifications, transfers),
         None => events::response(listener),
     })
+}
+
+/// Makes a device pick up the files that were requested for it while it was offline.
+fn announce_wanted_files(service: &Service, caller: &Caller) -> Result<()> {
+    if let Some(device) = caller.token()
+        && !service.api.services().transfers().wanted_by(caller, service.number)?.is_empty()
+    {
+        service.api.streams().devices.request_report(&device.id, service.number);
+    }
+    Ok(())
 }
 
 /// Produces the messages for a device's WebSocket.

@@ -144,16 +144,17 @@ pub(crate) fn send_command(call: &ApiCall) -> HandlerResult {
     Err(failure.hint("try again when it is online"))
 }
 
-/// Receives the calling device's report, and returns the commands queued for it.
+/// Receives the calling device's report, and returns the commands and wanted files for it.
 pub(crate) fn report(call: &ApiCall) -> HandlerResult {
     let report: DeviceReport = call.json()?;
     if !report.is_within_limits() {
         return Err(Failure::invalid("body", "expected at most 10 files per list, and 512 bytes per string"));
     }
     let sender = online(call).zip(call.require_caller()?.token());
-    let commands = sender.and_then(|(online, device)| online.store_report(&device.id, report));
-    let commands = commands.ok_or_else(|| Error::not_found("this report was not requested"))?;
-    Ok(Reply::ok(&DeviceCommands { commands }))
+    let stream = sender.and_then(|(online, device)| online.store_report(&device.id, report));
+    let (project, commands) = stream.ok_or_else(|| Error::not_found("this report was not requested"))?;
+    let wanted = call.services.transfers().wanted_by(call.require_caller()?, project)?;
+    Ok(Reply::ok(&DeviceCommands { commands, wanted }))
 }
 
 /// Returns the device named in the path.

@@ -2,7 +2,7 @@
 //! so, and `larder-policy` defines the state transitions.
 
 use super::describe;
-use super::request::validate_hash;
+use super::request::{validate_hash, wake_receiver};
 use crate::call::ApiCall;
 use crate::files;
 use crate::reply::{HandlerResult, Reply};
@@ -29,6 +29,9 @@ pub(crate) fn update(call: &ApiCall) -> HandlerResult {
     let input =
         to_input(change, |report| call.services.transfers().find_mismatch(caller, &handle, id, report))?;
     let changed = call.services.transfers().change(caller, &handle, id, &input).map_err(update_failure)?;
+    if !matches!(input, TransferInput::Arrived(_)) {
+        wake_receiver(call, &changed.transfer);
+    }
     Ok(Reply::ok(&describe(changed)))
 }
 

@@ -9,7 +9,7 @@ use crate::files;
 use crate::reply::{HandlerResult, Reply};
 use crate::values::entry;
 use larder_api_common::Failure;
-use larder_core::{Timestamp, percent};
+use larder_core::{Error, NodeId, Timestamp, percent};
 use larder_policy::TransferSource;
 use larder_rest_proto::{
     NewDownload, RequestMode, RequestedDownload, RequestedFile, TransferInfo, TransferProtocol, time,
@@ -24,8 +24,14 @@ const NS_PER_MS: i64 = 1_000_000;
 
 /// Requests a file. A retried request gets the original response, even if the file has changed since.
 pub(crate) fn request(call: &ApiCall) -> HandlerResult {
-    let NewDownload { file_path, file_hash, request_mode, device_id, priority, ttl_ms } = call.json()?;
+    let NewDownload { file_path, file_id, file_hash, request_mode, device_id, priority, ttl_ms } =
+        call.json()?;
     let path = files::parse_path("file_path", &file_path)?;
+    if file_id.is_some() && !file_path.is_empty() {
+        return Err(Failure::invalid("file_id", "cannot be combined with `file_path`"));
+    }
+    let file_id = file_id.map(|id| id.parse().map(NodeId)).transpose();
+    let file_id = file_id.map_err(|_| Failure::invalid("file_id", "expected the `id` of a file"))?;
     let hash = file_hash.as_deref().map(validate_hash).transpose()?;
     if priority.is_some_and(|priority| !(1..=MAX_PRIORITY).contains(&priority)) {
         return Err(Failure::invalid("priority", format_args!("expected 1 to {MAX_PRIORITY}")));
@@ -39,8 +45,18 @@ pub(crate) fn request(call: &ApiCall) -> HandlerResult {
     }
     let caller = call.require_caller()?;
     let device = match &device_id {
-        Some(id) => Some(call.services.tokens().resolve_device(caller, id)?.id),
+        Some(id) => {
+            let device = call.services.tokens().resolve_device(caller, id)?;
+            if priority.is_some() && device.user != caller.user {
+                return Err(Error::denied("only a device's own user may make it fetch files").into());
+            }
+            Some(device.id)
+        }
         None => caller.token().map(|token| token.id.clone()),
+    };
+    let path = match file_id {
+        Some(id) => handle.drive.path_of(id)?,
+        None => path,
     };
     let node = handle.drive.resolve(&path)?;
     if !node.is_file() {
@@ -56,9 +72,25 @@ pub(crate) fn request(call: &ApiCall) -> HandlerResult {
     create_then(
         call,
         || call.services.transfers().request(&transfer),
-        |requested| Reply::ok(&request.response(&requested.transfer)),
-        |requested| call.services.transfers().notify_requested(requested),
+        |requested| {
+            let mut response = request.response(&requested.transfer);
+            if file_path.starts_with('/') {
+                response.file.path.insert(0, '/');
+            }
+            Reply::ok(&response)
+        },
+        |requested| {
+            call.services.transfers().notify_requested(requested);
+            wake_receiver(call, &requested.transfer);
+        },
     )
+}
+
+/// Tells the device that fetches a transfer's file, if there is one, that the transfer has changed.
+pub(super) fn wake_receiver(call: &ApiCall, transfer: &Transfer) {
+    if let (Some(rest), Some(device), Some(_)) = (&call.api, &transfer.device, transfer.priority) {
+        rest.0.api.streams().devices.request_report(device, transfer.project);
+    }
 }
 
 /// A request for a file that the caller may read.
@@ -100,7 +132,7 @@ impl FileRequest<'_> {
         let file = RequestedFile {
             path: path.clone(),
             size: transfer.file.total_bytes(),
-            hash: transfer.hash.clone(),
+            hash: transfer.receiver_hash(),
             mime_type: entry::media_type(path).to_owned(),
         };
         RequestedDownload {

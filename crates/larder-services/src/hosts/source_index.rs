@@ -155,6 +155,7 @@ mod tests {
             device: None,
             host_devices: Vec::new(),
             hash: None,
+            requested_hash: None,
             priority: None,
             deadline: None,
             requested_at: Timestamp(0),

@@ -34,6 +34,9 @@ pub struct Transfer {
     /// The BLAKE3 hash of the file in hexadecimal digits, if the server or the client knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hash: Option<String>,
+    /// The hash as the client gave it, which may be SHA-256.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requested_hash: Option<String>,
     /// The priority from 1 to 10, where 10 is the most urgent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<u8>,
@@ -76,6 +79,11 @@ impl Transfer {
     /// Returns the ID in URLs: 32 hexadecimal digits.
     pub fn id(&self) -> String {
         hex::encode(&self.key)
+    }
+
+    /// Returns the hash that the receiver compares its copy with, in the algorithm of its request.
+    pub fn receiver_hash(&self) -> Option<String> {
+        self.requested_hash.as_ref().or(self.hash.as_ref()).cloned()
     }
 
     /// Returns the key of the transfer with this ID, or `None` if the ID is malformed. The format is the same

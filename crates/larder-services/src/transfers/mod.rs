@@ -21,13 +21,15 @@ use crate::records::{
     LoggedTransferEvent, Precondition, RecordChanges, RecordPage, Records, Stored, Transfer, Versioned,
 };
 use crate::{SharedDeps, retry};
-use larder_core::{DAY_NS, Error, Result, Role, Timestamp};
+use larder_core::{DAY_NS, Error, ProjectNumber, Result, Role, Timestamp};
 use larder_drive::{Clock, Drive};
 use larder_policy::Tick;
 use larder_policy::transfer::{TransferEvent, TransferInput, TransferRoles, TransferSource, TransferState};
+use larder_rest_proto::WantedFile;
 use larder_store::Durability;
 use larder_store::catalog::{RecordCursor, RecordRange};
 use progress::RunningTransfers;
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 /// How long a transfer stays open after its last change.
@@ -38,6 +40,8 @@ const RETENTION_NS: i64 = 7 * DAY_NS;
 const MAX_EVENTS: u64 = 100;
 /// Progress is logged at most this many times, at evenly spaced points in the file.
 const PROGRESS_STEPS: u64 = 10;
+/// The maximum number of files that a device is asked to fetch at a time.
+const MAX_WANTED_FILES: usize = 100;
 
 /// The current status of a transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -136,6 +140,37 @@ impl Transfers {
         // An expired transfer stays indexed under its last state until the next sweep.
         let items = visible.filter(|status| state.is_none_or(|state| status.transfer.file.state() == state));
         Ok(RecordPage { items: items.collect(), next })
+    }
+
+    /// Returns the files in `project` that the calling device should fetch, most urgent first.
+    ///
+    /// # Errors
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub fn wanted_by(&self, caller: &Caller, project: ProjectNumber) -> Result<Vec<WantedFile>> {
+        let Some(device) = caller.token() else { return Ok(Vec::new()) };
+        let range = RecordRange::StartsWith(Transfer::user_prefix(&caller.user));
+        let all: Vec<Versioned<Transfer>> = self.records.all(Some(Transfer::BY_USER), &range)?;
+        let mut wanted = Vec::new();
+        for Versioned { record: transfer, .. } in all {
+            let state = transfer.file.state();
+            if let Some(priority) = transfer.priority
+                && transfer.project == project
+                && transfer.device.as_ref() == Some(&device.id)
+                && !state.is_finished()
+                && !has_passed(&self.home, transfer.expires_at)
+            {
+                wanted.push(WantedFile {
+                    transfer_id: transfer.id(),
+                    file: transfer.node.0,
+                    path: transfer.path,
+                    priority,
+                    paused: state == TransferState::Paused,
+                });
+            }
+        }
+        wanted.sort_by_key(|file| (file.paused, Reverse(file.priority)));
+        wanted.truncate(MAX_WANTED_FILES);
+        Ok(wanted)
     }
 
     /// Returns a page of the event log of a transfer, oldest first. Get the transfer from

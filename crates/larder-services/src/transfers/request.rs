@@ -72,6 +72,7 @@ impl Transfers {
             device: device.clone(),
             host_devices: hosts,
             hash: stored_hash.or(hash),
+            requested_hash: spec.hash.clone(),
             priority: *priority,
             deadline: *deadline,
             requested_at: self.clock.now(),
@@ -111,9 +112,18 @@ impl Transfers {
             // Resume a paused transfer, because a user who requests the file again wants it now.
             file.handle(TransferInput::Resume)?;
             let hash = transfer.hash.or_else(|| earlier.hash.clone());
-            let Transfer { expires_at, host_devices: hosts, priority, deadline, .. } = transfer;
-            transfer =
-                Transfer { expires_at, host_devices: hosts, priority, deadline, hash, file, ..earlier };
+            let Transfer { expires_at, host_devices: hosts, priority, deadline, requested_hash, .. } =
+                transfer;
+            transfer = Transfer {
+                expires_at,
+                host_devices: hosts,
+                priority,
+                deadline,
+                hash,
+                requested_hash,
+                file,
+                ..earlier
+            };
             changes.put(&transfer, Precondition::Version(version));
         } else {
             // Check the account, so that the commit fails and leaves no transfer behind if the user is

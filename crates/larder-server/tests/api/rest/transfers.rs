@@ -228,3 +228,26 @@ fn transfers_with_long_paths_are_listed_in_short_pages() {
     // Each transfer has a path that is 7.5 KB long.
     assert_eq!((first, second), (Some(128), Some(2)));
 }
+
+#[test]
+fn file_is_requested_by_its_id() {
+    let world = World::new();
+    let ann = caller(&world, "ann");
+    world.put(NodeId::ROOT, "a", b"hello");
+    let id = ok(&world, &ann, "GET /api/projects/home/files/a?meta", Value::Null)["id"].clone();
+    assert_eq!(ok(&world, &ann, REQUEST, json!({ "file_id": id }))["file"]["path"], "a");
+    for wrong in [json!({}), json!({ "file_id": "a" }), json!({ "file_id": id, "file_path": "a" })] {
+        send(&world, Ok(&ann), REQUEST, &[], &wrong).assert_problem(400, "invalid");
+    }
+    send(&world, Ok(&ann), REQUEST, &[], &json!({ "file_id": "987654" })).assert_problem(404, "not-found");
+}
+
+#[test]
+fn response_spells_the_path_and_the_hash_like_the_request() {
+    let world = World::new();
+    world.put(NodeId::ROOT, "a", b"hello");
+    let sha256 = "2cf24dba5fb0a30e26e83b2ac5b9e29e1b161e5c1fa7425e73043362938b9824";
+    let requested =
+        ok(&world, &caller(&world, "ann"), REQUEST, json!({ "file_path": "/a", "file_hash": sha256 }));
+    assert_eq!([&requested["file"]["path"], &requested["file"]["hash"]], ["/a", sha256]);
+}
