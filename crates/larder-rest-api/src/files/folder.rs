@@ -149,13 +149,24 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let entries = page.items.into_iter();
     let entries =
         entries.map(|entry| describer.child_entry(&path.join(entry.name), &entry.node, folder_lock.as_ref()));
+    Ok(page_reply(
+        call,
+        FolderPage {
+            items: entries.collect::<Result<_>>()?,
+            next_cursor: page_request.encode_cursor(page.next.as_deref())?,
+            total: page.total,
+            offset: page.offset,
+        },
+    ))
+}
+
+/// Responds with a page. Clients of `files-paginated` expect paths with a leading slash.
+fn page_reply(call: &ApiCall, mut page: FolderPage) -> Reply {
+    if call.uri.path().ends_with("/files-paginated") {
+        page.items.iter_mut().for_each(|entry| entry.path.insert(0, '/'));
+    }
     // Convert to a JSON value first, so that the entries' fields are serialized in sorted order.
-    Ok(Reply::ok(&json!(FolderPage {
-        items: entries.collect::<Result<_>>()?,
-        next_cursor: page_request.encode_cursor(page.next.as_deref())?,
-        total: page.total,
-        offset: page.offset,
-    })))
+    Reply::ok(&json!(page))
 }
 
 /// Returns the folder that is at `path`, or that was there at the time `at`.

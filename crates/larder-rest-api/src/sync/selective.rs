@@ -25,16 +25,18 @@ pub(crate) struct NewSelection {
     device_id: String,
     /// The ID or name of the project. Defaults to `home`.
     project: Option<String>,
-    /// The folders. If one is inside another, the inner folder's setting applies to it.
+    /// The folders. If one is inside another, the inner folder's setting applies to it. Anything that is
+    /// not listed is hidden, unless the list is empty or enables `/`.
     folders: Vec<SelectedFolder>,
 }
 
 /// A folder that a device shows or hides.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub(crate) struct SelectedFolder {
-    /// The path in the project, or an empty string for the whole project.
+    /// The path in the project, or `/` for the whole project.
     path: String,
     /// False for a folder that the device hides and never fetches.
+    #[serde(alias = "is_enabled")]
     enabled: bool,
     /// False if the setting only applies to the folder and the files directly in it.
     #[serde(default = "included")]
@@ -46,7 +48,7 @@ pub(crate) struct SelectedFolder {
 pub(crate) struct Selection {
     /// The ID of the device.
     device_id: String,
-    /// The folders that have a setting. All other folders are shown.
+    /// The folders that have a setting. All other folders are hidden, unless the list is empty.
     folders: Vec<SelectedFolder>,
     /// The number of entries in `folders`.
     folders_configured: usize,
@@ -72,7 +74,10 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
 /// Replaces the folders that a device shows or hides.
 pub(crate) fn configure(call: &ApiCall) -> HandlerResult {
     let NewSelection { device_id, project, folders } = call.json()?;
-    let folders = folders.into_iter().map(SelectedFolder::parse).collect::<Result<Vec<_>, Failure>>()?;
+    let mut folders = folders.into_iter().map(SelectedFolder::parse).collect::<Result<Vec<_>, Failure>>()?;
+    if !folders.is_empty() && !folders.contains(&root(true)) && !folders.contains(&root(false)) {
+        folders.insert(0, root(false));
+    }
     let (device, handle) = device_and_project(call, &device_id, project.as_deref())?;
     let caller = call.require_caller()?;
     let author = RuleAuthor { user: &caller.user, device: caller.token().map_or("", |token| &token.name) };
@@ -101,8 +106,19 @@ pub(super) fn device_and_project(
     Ok((device, handle))
 }
 
+/// Returns the setting for the whole project.
+fn root(is_shown: bool) -> SyncFolder {
+    SyncFolder { path: DrivePath::default(), is_shown, include_subfolders: true }
+}
+
 fn describe(device: &Token, record: &RulesRecord, removed: &[Rule]) -> Result<Selection> {
-    let list = Rules::parse_stored(&record.text)?.folders()?;
+    let mut list = Rules::parse_stored(&record.text)?.folders()?;
+    // Rules show what they do not mention, whereas a selection hides it.
+    if list.folders.len() > 1 && list.folders.contains(&root(false)) {
+        list.folders.retain(|folder| *folder != root(false));
+    } else if !list.folders.is_empty() && list.folders.iter().all(|folder| !folder.path.names().is_empty()) {
+        list.folders.insert(0, root(true));
+    }
     let texts = |rules: &[Rule]| rules.iter().map(Rule::to_string).collect();
     Ok(Selection {
         device_id: device.id.clone(),
@@ -124,6 +140,6 @@ impl SelectedFolder {
 impl From<SyncFolder> for SelectedFolder {
     fn from(folder: SyncFolder) -> Self {
         let SyncFolder { path, is_shown: enabled, include_subfolders } = folder;
-        Self { path: path.to_text(), enabled, include_subfolders }
+        Self { path: format!("/{}", path.to_text()), enabled, include_subfolders }
     }
 }

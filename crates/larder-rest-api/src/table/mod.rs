@@ -38,6 +38,22 @@ const FOLDER: Endpoint = Endpoint::new("GET", "/api/projects/{project}/entries",
     .query(&folder::PARAMETERS)
     .returns::<folder::FolderPage>(200)
     .large_response();
+const EVENTS: Endpoint = Endpoint::new("GET", "/api/projects/{project}/events", READ, events::list)
+    .summary("Returns a project's events since a cursor, in order.")
+    .query(&[
+        (
+            "since",
+            Text,
+            "The `cursor` of an earlier response. Without it, only the current cursor is returned.",
+        ),
+        (
+            "limit",
+            Count(events::MAX_LIMIT),
+            "The approximate maximum number of events, up to 1,000. Defaults to 100.",
+        ),
+    ])
+    .returns::<crate::events::ProjectEvents>(200)
+    .large_response();
 const CHANGES: Endpoint = Endpoint::new("POST", "/api/projects/{project}/changes", WRITE, update::update)
     .summary("Adds, replaces, deletes and renames files, either individually or atomically.")
     .takes::<update::FileChanges>()
@@ -302,22 +318,8 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
     history::SHOW_JOB,
     history::CANCEL_JOB,
     history::REMOVE_JOB,
-    Endpoint::new("GET", "/api/projects/{project}/events", READ, events::list)
-        .summary("Returns a project's events since a cursor, in order.")
-        .query(&[
-            (
-                "since",
-                Text,
-                "The `cursor` of an earlier response. Without it, only the current cursor is returned.",
-            ),
-            (
-                "limit",
-                Count(events::MAX_LIMIT),
-                "The approximate maximum number of events, up to 1,000. Defaults to 100.",
-            ),
-        ])
-        .returns::<crate::events::ProjectEvents>(200)
-        .large_response(),
+    EVENTS,
+    EVENTS.deprecated_path("/api/projects/{project}/project_events"),
     Endpoint::new("GET", "/api/projects/{project}/ws", READ, events::needs_socket)
         .summary("Opens a WebSocket that sends the same events as they happen.")
         .query(&[("since", Text, "As for events. Without it, only later events are sent.")])

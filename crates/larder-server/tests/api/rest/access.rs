@@ -135,6 +135,7 @@ const EXPECTED: &[(&str, Row)] = &[
     ("POST /api/jobs/{id}/cancel", UPLOAD),
     ("DELETE /api/jobs/{id}", UPLOAD),
     ("GET /api/projects/{project}/events", READ_FILES),
+    ("GET /api/projects/{project}/project_events", READ_FILES),
     ("GET /api/projects/{project}/ws", READ_FILES),
     ("GET /api/events", READ),
     ("GET /api/projects/{project}/invites", MANAGE),

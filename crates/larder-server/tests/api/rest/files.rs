@@ -72,7 +72,7 @@ fn file_metadata_depends_on_the_caller() {
     world.drive.locks().acquire(&actor(), request).expect("the folder is locked");
     let described = read(&world, &vic, "files/Photos%20100%25/%C3%A4.jpg");
     assert_eq!((&described["permissions"], &described["locked_by"]), (&json!(["read"]), &json!("ann")));
-    assert_eq!(read(&world, &vic, "files-paginated?path=Photos%20100%25")["items"][0], described);
+    assert_eq!(read(&world, &vic, "entries?path=Photos%20100%25")["items"][0], described);
     let project = read(&world, &ann, "files/");
     assert_eq!((&project["type"], &project["items"]), (&json!("folder"), &json!(1)));
 }
@@ -161,7 +161,11 @@ fn folders_are_listed_in_every_order() {
     }
     world.draft(ROOT, "cc");
     let old = read(&world, &ann, "files-paginated?sort=size");
-    assert_eq!(old, read(&world, &ann, "entries?sort=size"), "older clients use a different URL");
+    let mut expected = read(&world, &ann, "entries?sort=size");
+    for entry in expected["items"].as_array_mut().expect("there is a list") {
+        entry["path"] = json!(format!("/{}", entry["path"].as_str().expect("there is a path")));
+    }
+    assert_eq!(old, expected, "older clients use a different URL, and paths with a leading slash");
     for (order, expected) in [
         ("", "abcde"),
         ("order=desc", "edcba"),

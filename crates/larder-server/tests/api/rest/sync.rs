@@ -30,8 +30,9 @@ fn selective_sync_folders_map_to_device_rules() {
     };
     let id = token.id.as_str();
     let folders = json!([
-        { "path": "Videos", "enabled": false, "include_subfolders": true },
-        { "path": "Videos/family", "enabled": true, "include_subfolders": true },
+        { "path": "/", "enabled": true, "include_subfolders": true },
+        { "path": "/Videos", "enabled": false, "include_subfolders": true },
+        { "path": "/Videos/family", "enabled": true, "include_subfolders": true },
     ]);
     let set = configure(&device, "current", &folders);
     assert_eq!((&set["device_id"], &set["folders"]), (&json!(id), &folders));
@@ -48,11 +49,20 @@ fn selective_sync_folders_map_to_device_rules() {
         (2, "ed", "test"),
         "repeating the request changes nothing"
     );
-    assert_eq!(record.text, "exclude /Videos\non-demand /Videos/family\npin Music\nexclude \"*.iso\"\n");
+    assert_eq!(
+        record.text,
+        "on-demand /\nexclude /Videos\non-demand /Videos/family\npin Music\nexclude \"*.iso\"\n"
+    );
 
     let hidden = configure(&ed, id, &json!([{ "path": "Music", "enabled": false }]));
     assert_eq!(hidden["other_rules"], json!(["exclude *.iso"]));
     assert_eq!(hidden["removed_rules"], json!(["pin Music"]));
+    let only = json!([{ "path": "/Work", "enabled": true, "include_subfolders": true }]);
+    let stored = || rules::read(&world.drive, id).expect("the rules are readable").text;
+    assert_eq!(configure(&ed, id, &only)["folders"], only);
+    assert_eq!(stored(), "exclude /\non-demand /Work\nexclude \"*.iso\"\n", "unlisted folders are hidden");
+    configure(&ed, id, &json!([]));
+    assert_eq!(stored(), "exclude \"*.iso\"\n", "an empty list removes the selection");
     send(&world, Ok(&vic), &list, &[], &Value::Null).assert_problem(404, "not-found");
     for wrong in [
         json!({ "device_id": id }),
