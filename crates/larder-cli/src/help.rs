@@ -16,7 +16,8 @@ pub const GROUPS: [(&str, &[&str]); 7] = [
 ];
 
 /// Settings that belong in the configuration file. Only man pages and the guide show them as options.
-const HIDDEN_SETTINGS: [&str; 29] = [
+const HIDDEN_SETTINGS: [&str; 30] = [
+    "admin_only_schedules",
     "audit_days",
     "backup_interval",
     "backup_local_size",

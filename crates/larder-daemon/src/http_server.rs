@@ -109,6 +109,7 @@ impl HttpServer {
         let oidc_provider_name = http.provider.as_ref().map(|provider| provider.label.clone());
         let settings = ServicesSettings {
             uploads: http.uploads,
+            admin_only_schedules: http.admin_only_schedules,
             public_url,
             oidc_provider_name,
             ..ServicesSettings::default()

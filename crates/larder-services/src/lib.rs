@@ -127,6 +127,8 @@ pub struct ServicesSettings {
     pub audit_retention_ns: i64,
     /// Sizes and limits for resumable uploads.
     pub uploads: UploadSettings,
+    /// True if admins manage the schedules of all users, and other users cannot change theirs.
+    pub admin_only_schedules: bool,
     /// The server's public URL without a trailing slash, or empty if unknown.
     pub public_url: String,
     /// The display name of the OpenID provider, if one is configured.
@@ -141,6 +143,7 @@ impl Default for ServicesSettings {
         Self {
             audit_retention_ns: DEFAULT_AUDIT_RETENTION_NS,
             uploads,
+            admin_only_schedules: false,
             public_url: String::new(),
             oidc_provider_name: None,
             time_zone: TimeZone::UTC,
@@ -221,7 +224,7 @@ impl Services {
         let shares = ShareLinks::new(&deps, &settings.public_url);
         let uploads = Uploads::new(&deps, settings.uploads);
         let transfers = Transfers::new(&deps);
-        let schedules = Schedules::new(&deps, &tokens);
+        let schedules = Schedules::new(&deps, &tokens, settings.admin_only_schedules);
         let members = Members::new(&deps, &tokens, &shares, &uploads);
         let projects = Projects::new(&deps, &members);
         let accounts = Accounts::new(&deps, &tokens, &members);

@@ -40,6 +40,7 @@ pub fn audited_settings(store: &StoreSettings, server: &ServerSettings) -> BTree
         ("upload-chunk-size", server.uploads.part_bytes.to_string()),
         ("uploads-per-user", server.uploads.max_active_per_user.to_string()),
         ("upload-days", server.uploads.retention_days.to_string()),
+        ("admin-only-schedules", server.admin_only_schedules.to_string()),
         ("room-transfers", server.rooms.room_transfers.to_string()),
         ("room-user-transfers", server.rooms.user_transfers.to_string()),
         ("room-bandwidth", text_or_empty(server.rooms.bandwidth)),

@@ -79,6 +79,7 @@ struct ConfigFile {
     upload_chunk_size: Option<String>,
     uploads_per_user: Option<u32>,
     upload_days: Option<u32>,
+    admin_only_schedules: Option<bool>,
     room_transfers: Option<u32>,
     room_user_transfers: Option<u32>,
     room_bandwidth: Option<String>,

@@ -157,6 +157,19 @@ pub struct ServerOptions {
     #[arg(long, env = "SYNC_CHUNK_CLEANUP_DAYS", value_name = "DAYS")]
     #[arg(help_heading = "Limits")]
     pub upload_days: Option<u32>,
+    /// Let only admins manage schedules, for the devices of all users
+    #[arg(
+        long,
+        env = "LARDER_ADMIN_ONLY_SCHEDULES",
+        value_name = "true|false",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "true",
+        hide_possible_values = true,
+        value_parser = BoolishValueParser::new()
+    )]
+    #[arg(help_heading = "Limits")]
+    pub admin_only_schedules: Option<bool>,
     /// Maximum concurrent transfers in a room [default: 10]
     #[arg(long, env = "LARDER_ROOM_TRANSFERS", value_name = "NUMBER")]
     #[arg(help_heading = "Rooms")]

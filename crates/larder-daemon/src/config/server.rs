@@ -57,6 +57,8 @@ pub struct ServerSettings {
     pub client_timeout: Duration,
     /// Settings for resumable uploads.
     pub uploads: UploadSettings,
+    /// True if only admins may manage schedules.
+    pub admin_only_schedules: bool,
     /// Limits for rooms.
     pub rooms: RoomLimits,
     /// Where notifications go, if anywhere.
@@ -100,6 +102,10 @@ impl Config {
             requests_per_user: self.requests_per_user(options)?,
             client_timeout: self.client_timeout(options)?,
             uploads: self.uploads(options)?,
+            admin_only_schedules: options
+                .admin_only_schedules
+                .or(self.file.admin_only_schedules)
+                .unwrap_or(false),
             rooms: self.rooms(options)?,
             notify: self.notify(options)?,
         })

@@ -27,6 +27,7 @@ pub(crate) struct ScheduleChange {
 pub(crate) fn add(call: &ApiCall) -> HandlerResult {
     let request: NewSchedule = call.json()?;
     let caller = call.require_caller()?;
+    call.services.schedules().require_manager(caller)?;
     if request.task.is_some() {
         caller.require_admin()?;
     }
@@ -72,6 +73,7 @@ fn set_enabled(call: &ApiCall, is_enabled: bool) -> HandlerResult {
 /// Triggers a run of a schedule now.
 pub(crate) fn run(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
+    call.services.schedules().require_manager(caller)?;
     create(
         call,
         || call.services.schedules().run_now(caller, call.param("id")),

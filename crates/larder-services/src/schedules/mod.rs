@@ -40,23 +40,43 @@ pub struct ScheduleSpec {
 }
 
 /// Manages the schedules of devices and of the server, and their runs.
+///
+/// If schedules are restricted to admins, changes by other users fail with `Denied`.
 pub struct Schedules {
     records: Records,
     home: Arc<Drive>,
     clock: Clock,
     random: fn(&mut [u8]),
     tokens: Arc<Tokens>,
+    is_admin_only: bool,
 }
 
 impl Schedules {
-    pub(crate) fn new(deps: &SharedDeps, tokens: &Arc<Tokens>) -> Arc<Self> {
+    pub(crate) fn new(deps: &SharedDeps, tokens: &Arc<Tokens>, is_admin_only: bool) -> Arc<Self> {
         Arc::new(Self {
             records: deps.records.clone(),
             home: deps.home.clone(),
             clock: deps.clock.clone(),
             random: deps.random,
             tokens: tokens.clone(),
+            is_admin_only,
         })
+    }
+
+    /// Returns true if the caller manages the schedules of other users.
+    fn manages_all(&self, caller: &Caller) -> bool {
+        self.is_admin_only && caller.manages_all_tokens()
+    }
+
+    /// Checks that the caller may change schedules.
+    ///
+    /// # Errors
+    /// `Denied`.
+    pub fn require_manager(&self, caller: &Caller) -> Result<()> {
+        if self.is_admin_only && !self.manages_all(caller) {
+            return Err(Error::denied("only admins may manage schedules on this server"));
+        }
+        Ok(())
     }
 
     /// Prepares a new schedule for the caller's user or for the server.
@@ -66,6 +86,7 @@ impl Schedules {
     /// user has no such device; `Denied` for a server task if `caller` is not an admin, or if there are
     /// already 100 schedules; catalog errors.
     pub fn create(&self, caller: &Caller, spec: &ScheduleSpec) -> Result<Prepared<Schedule>> {
+        self.require_manager(caller)?;
         let ScheduleSpec { task, timing, time_zone } = spec.clone();
         let zone = TimeZone::get(&time_zone).ok().filter(|zone| !zone.is_unknown());
         let zone = zone.and_then(|zone| zone.iana_name().map(str::to_owned)).ok_or_else(|| {
@@ -76,9 +97,10 @@ impl Schedules {
             ScheduledTask::Sync(folders) => {
                 check_paths(folders)?;
                 // These preconditions prevent creating a schedule for a device or user that is being removed.
-                changes.require_unchanged(&self.own_device(caller, &folders.device)?);
-                changes.require_unchanged(&self.records.user(&caller.user)?);
-                caller.user.clone()
+                let device = self.managed_device(caller, &folders.device)?;
+                changes.require_unchanged(&device);
+                changes.require_unchanged(&self.records.user(&device.record.user)?);
+                device.record.user
             }
             ScheduledTask::Server(_) => {
                 caller.require_admin()?;
@@ -116,14 +138,15 @@ impl Schedules {
         Ok(Prepared { value: schedule, changes, records: self.records.clone() })
     }
 
-    fn own_device(&self, caller: &Caller, id: &str) -> Result<Versioned<Token>> {
+    fn managed_device(&self, caller: &Caller, id: &str) -> Result<Versioned<Token>> {
         let device = self.tokens.find(caller, id)?;
-        let is_own = device.record.user == caller.user && device.record.kind == TokenKind::Device;
-        is_own.then_some(device).ok_or_else(|| Error::not_found(format!("you have no device {id}")))
+        let is_managed = (device.record.user == caller.user || self.manages_all(caller))
+            && device.record.kind == TokenKind::Device;
+        is_managed.then_some(device).ok_or_else(|| Error::not_found(format!("you have no device {id}")))
     }
 
     /// Returns a page of schedules, in no particular order: the server's own if `for_server` is true, and
-    /// otherwise the calling user's schedules.
+    /// otherwise the schedules that the caller manages.
     ///
     /// # Errors
     /// `Denied` for the server's schedules if the caller is not an admin; `Corrupt` for a damaged record;
@@ -137,6 +160,11 @@ impl Schedules {
     ) -> Result<RecordPage<Schedule>> {
         if for_server {
             caller.require_admin()?;
+        } else if self.manages_all(caller) {
+            let mut page: RecordPage<Schedule> =
+                self.records.list(Some(Schedule::BY_USER), RecordRange::All, after, limit)?;
+            page.items.retain(|schedule| schedule.user != SERVER);
+            return Ok(page);
         }
         let user = if for_server { SERVER } else { caller.user.as_str() };
         self.records.list(Some(Schedule::BY_USER), user_range(user), after, limit)
@@ -145,8 +173,11 @@ impl Schedules {
     /// Returns one of the user's schedules. Admins can also access the server's schedules.
     fn schedule(&self, caller: &Caller, id: &str) -> Result<Versioned<Schedule>> {
         let found: Option<Versioned<Schedule>> = self.records.find(id.as_bytes())?;
-        let is_visible =
-            |user: &str| user == caller.user || (user == SERVER && caller.require_admin().is_ok());
+        let is_visible = |user: &str| {
+            let is_managed =
+                if user == SERVER { caller.require_admin().is_ok() } else { self.manages_all(caller) };
+            user == caller.user || is_managed
+        };
         let visible = found.filter(|stored| is_visible(&stored.record.user));
         visible.ok_or_else(|| Error::not_found(format!("there is no schedule {id}")))
     }
@@ -156,6 +187,7 @@ impl Schedules {
     /// # Errors
     /// `NotFound` for an unknown schedule, or one that belongs to another user; catalog errors.
     pub fn set_enabled(&self, caller: &Caller, id: &str, is_enabled: bool) -> Result<Schedule> {
+        self.require_manager(caller)?;
         retry(|| {
             let Versioned { version, record: schedule } = self.schedule(caller, id)?;
             if schedule.is_enabled == is_enabled {
@@ -183,6 +215,7 @@ impl Schedules {
     /// # Errors
     /// Errors from [`Schedules::set_enabled`]; `Denied` if the schedule is disabled.
     pub fn run_now(&self, caller: &Caller, id: &str) -> Result<Prepared<Schedule>> {
+        self.require_manager(caller)?;
         let Versioned { version, record: mut schedule } = self.schedule(caller, id)?;
         if !schedule.is_enabled {
             return Err(Error::denied(format!("schedule {id} is disabled: enable it first")));
@@ -203,6 +236,7 @@ impl Schedules {
     /// # Errors
     /// `NotFound`, as for [`Schedules::set_enabled`]; catalog errors.
     pub fn remove(&self, caller: &Caller, id: &str) -> Result<()> {
+        self.require_manager(caller)?;
         retry(|| {
             let schedule = self.schedule(caller, id)?;
             let mut changes = RecordChanges::default();
