@@ -1,6 +1,7 @@
 //! Tests the REST API of a running server, as used by applications and by local and remote CLI commands.
 
 mod legacy_specs;
+mod spec_clients;
 
 use crate::support::http::{Client, JSON};
 use crate::support::process;
