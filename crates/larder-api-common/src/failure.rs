@@ -132,6 +132,16 @@ impl Failure {
         self
     }
 
+    /// Removes everything but the status and the code, unless the request itself was invalid. Messages can
+    /// name a project's paths, members and quota, which guests must not see. The cause is still logged.
+    pub fn for_guests(self) -> Self {
+        if self.kind == ErrorKind::Invalid {
+            return self;
+        }
+        let message = self.status.canonical_reason().unwrap_or_default().to_lowercase();
+        Self { message, params: None, hint: None, ..self }
+    }
+
     /// Overrides the status code.
     pub fn status(self, status: StatusCode) -> Self {
         Self { status, ..self }

@@ -3,7 +3,7 @@
 use crate::lookup_budget::LookupBudget;
 use crate::path::{FinalSymlink, Resolved, Tree, is_visible};
 use larder_core::{Name, Node, NodeId, NodeKind, Result, percent, stop};
-use larder_drive::Drive;
+use larder_drive::{Drive, ListStart, SortBy, SortOrder};
 use larder_store::DirEntry;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,6 +30,7 @@ pub(crate) struct Walk {
     root: NodeId,
     recursive: bool,
     shows_linked_folders: bool,
+    is_for_people: bool,
     /// The encoded href of the current folder, with a slash at the end. The hrefs of the folders above are
     /// its prefixes.
     href: Vec<u8>,
@@ -44,6 +45,8 @@ struct OpenFolder {
     /// The length of this folder's href, which is a prefix of the walk's current href.
     href_len: usize,
     after: Option<Name>,
+    /// Takes the place of `after` in a walk [for people](Walk::for_people).
+    cursor: Option<Vec<u8>>,
     /// Entries that were read and not yet returned.
     page: VecDeque<DirEntry>,
     page_size: usize,
@@ -68,6 +71,7 @@ impl OpenFolder {
             folder,
             href_len,
             after: None,
+            cursor: None,
             page: VecDeque::new(),
             page_size: PAGE_SIZE,
             current_child: None,
@@ -94,6 +98,7 @@ impl Walk {
             root: NodeId::ROOT,
             recursive,
             shows_linked_folders: true,
+            is_for_people: false,
             href,
             open,
             next_folder: None,
@@ -104,6 +109,12 @@ impl Walk {
     /// pointed to an ancestor.
     pub fn without_linked_folders(self) -> Self {
         Self { shows_linked_folders: false, ..self }
+    }
+
+    /// Lists the folder as the web app does: folders first, names in natural order, and without Finder's
+    /// metadata files. Does not descend into subfolders, and works only on a server.
+    pub fn for_people(self) -> Self {
+        Self { is_for_people: true, recursive: false, ..self }
     }
 
     /// Confines symlinks to the folder `root`.
@@ -140,6 +151,14 @@ impl Walk {
             if open.is_exhausted {
                 self.open.pop();
                 self.href.truncate(self.open.last().map_or(0, |open| open.href_len));
+                continue;
+            }
+            if self.is_for_people {
+                let order = SortOrder { by: SortBy::Name, is_descending: false };
+                let start = open.cursor.as_deref().map_or(ListStart::First, ListStart::After);
+                let page = self.drive.listing().page(open.folder, order, start, open.page_size)?;
+                open.is_exhausted = page.next.is_none();
+                (open.page, open.cursor) = (page.items.into(), page.next);
                 continue;
             }
             open.page = self.drive.tree().list(open.folder, open.after.as_ref(), open.page_size)?.into();

@@ -192,6 +192,7 @@ impl DeviceApi {
         let is_accepted = match &caller.credentials {
             Credentials::Password(_) | Credentials::Session(_) => accepted == AcceptedCredentials::Either,
             Credentials::Token(_) | Credentials::Operator => true,
+            Credentials::Link(_) => false,
         };
         if !is_accepted {
             return Err(Failure::from_auth_error(AuthError::Unknown, accepted));

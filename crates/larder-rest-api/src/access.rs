@@ -24,6 +24,8 @@ pub(crate) enum AccessRule {
     Writer,
     /// Any user or anonymous client, if the path names an invitation that is still valid.
     Invitee,
+    /// Guests of the share link named in the path. Users get no special treatment.
+    Guest,
     /// Any user with any credentials, because the endpoint does not touch a project.
     AnyCredentials,
     /// Participants of the room named in the path: users, and guests with their token.
@@ -67,6 +69,9 @@ impl AccessRule {
             }
             AccessRule::Writer => "Owners and editors of the destination project.",
             AccessRule::Invitee => "Anyone who has the invitation, even without logging in.",
+            AccessRule::Guest => {
+                "Anyone who has the share link. Send its password, if it has one, under any user name."
+            }
             AccessRule::AnyCredentials => "Any user.",
             AccessRule::Participant => "Participants of the room. A user who has joined needs no token.",
             AccessRule::RoomCreator => "The user who created the room.",
@@ -104,6 +109,7 @@ impl AccessRule {
     pub(crate) fn security(self) -> Value {
         match self {
             AccessRule::Public => json!([]),
+            AccessRule::Guest => json!([{}, { "password": [] }]),
             AccessRule::Invitee => json!([{}, { "password": [] }, { "token": [] }, { "session": [] }]),
             AccessRule::Participant | AccessRule::RoomCreator => {
                 json!([{ "room": [] }, { "password": [] }, { "token": [] }, { "session": [] }])

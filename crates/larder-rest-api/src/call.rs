@@ -4,7 +4,7 @@ use crate::Rest;
 use http::{HeaderMap, StatusCode, Uri, request};
 use larder_api_common::{Failure, Query, SessionCookie};
 use larder_core::{ErrorCode, ErrorKind};
-use larder_services::{Caller, IdempotentRequest, RequestClient, RequestIdentity, Services};
+use larder_services::{Caller, IdempotentRequest, RequestClient, RequestIdentity, Services, ShareLink};
 use serde::de::DeserializeOwned;
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -92,6 +92,15 @@ impl ApiCall {
             Failure::new(StatusCode::UNAUTHORIZED, ErrorKind::Denied, "log in first")
                 .code(ErrorCode::InvalidCredentials)
         })
+    }
+
+    /// Returns the share link through which a guest makes the call.
+    ///
+    /// # Errors
+    /// 401 or 403 for other callers.
+    pub(crate) fn require_link(&self) -> Result<&ShareLink, Failure> {
+        let denied = || Failure::new(StatusCode::FORBIDDEN, ErrorKind::Denied, "this requires a share link");
+        self.require_caller()?.link().ok_or_else(denied)
     }
 
     /// Returns the client, whether authenticated or not. `None` for a command on the server's machine.

@@ -260,10 +260,12 @@ impl Endpoint {
     }
 
     /// Returns true if the endpoint accepts an `Idempotency-Key`. Every endpoint that creates something does,
-    /// except the endpoints for rooms.
+    /// except the endpoints for rooms and guests.
     pub(crate) fn accepts_idempotency_key(&self) -> bool {
         self.is_idempotent
-            || (matches!(self.returns, ResponseKind::Single(201, _)) && !self.path.starts_with("/api/rooms"))
+            || (matches!(self.returns, ResponseKind::Single(201, _))
+                && !self.path.starts_with("/api/rooms")
+                && self.access != AccessRule::Guest)
     }
 
     /// Returns true if the endpoint handles requests with this method.
@@ -291,6 +293,7 @@ impl Endpoint {
     pub(crate) fn authorize(&self, call: &ApiCall) -> Result<(), Failure> {
         match self.access {
             AccessRule::Public => Ok(()),
+            AccessRule::Guest => call.require_link().map(drop),
             AccessRule::Participant => Ok(access::participant(call).map(drop)?),
             AccessRule::RoomCreator => Ok(access::require_room_creator(call)?),
             _ => self.authorize_user(call),
@@ -305,9 +308,13 @@ impl Endpoint {
             }
         }
         let caller = call.require_caller()?;
+        if caller.link().is_some() {
+            return Err(Error::denied("a share link does not give access to this endpoint").into());
+        }
         let is_admin = caller.is_admin() && caller.scopes == Scopes::Admin;
         let rejection = match self.access {
             AccessRule::Public
+            | AccessRule::Guest
             | AccessRule::RecentLogin
             | AccessRule::AnyCredentials
             | AccessRule::Participant

@@ -14,6 +14,7 @@
 //!   return a `Reply` from `reply`. Handlers that stream a large body take a `StreamedCall` from `streamed`,
 //!   and `append_locks` serializes their appends to an upload.
 //! - `create`, `conditional_update` and `page` provide idempotent creation, conditional updates and pagination.
+//! - `guests` describes and lists what a share link opens.
 //! - `rooms` contains the endpoints, WebSocket and content relay for rooms.
 //! - `events` reads and formats project events, and `values` has types that many responses share.
 //! - `jobs` lets slow changes continue in the background.
@@ -52,6 +53,7 @@ mod docs_page;
 mod endpoint;
 mod events;
 mod files;
+mod guests;
 mod jobs;
 mod known_query;
 mod lookup;
@@ -97,7 +99,7 @@ use larder_api_common::{
 };
 use larder_core::Error;
 use larder_drive::{Actor, Drive};
-use larder_http::Coding;
+use larder_http::{Coding, UserQueue};
 use larder_rooms::{RoomLimits, Rooms};
 use larder_services::{Caller, ProjectAction, Services};
 use lookup::EndpointMatch;
@@ -197,9 +199,12 @@ impl Rest {
     ) -> BoxFuture<'_, Response<Body>> {
         let (head, body) = request.into_parts();
         Box::pin(async move {
-            self.respond(&head, body, caller)
-                .await
-                .unwrap_or_else(|failure| failure.into_logged_response(&head))
+            let is_guest = caller.as_ref().is_ok_and(|caller| caller.link().is_some());
+            match self.respond(&head, body, caller).await {
+                Ok(response) => response,
+                Err(failure) if is_guest => failure.for_guests().into_logged_response(&head),
+                Err(failure) => failure.into_logged_response(&head),
+            }
         })
     }
 
@@ -254,7 +259,10 @@ impl Rest {
     ) -> Result<Response<Body>, Failure> {
         let (endpoint, call) = self.build_call(head, caller)?;
         let queue = match &call.caller {
-            Some(caller) => self.0.api.queue(caller),
+            // A guest's request brings its own queue, so that users never wait behind guests.
+            Some(caller) => {
+                head.extensions.get::<UserQueue>().cloned().unwrap_or_else(|| self.0.api.queue(caller))
+            }
             None => self.0.api.pool().queue(
                 &access::participant(&call).map(|participant| participant.queue_name()).unwrap_or_default(),
             ),

@@ -1,12 +1,13 @@
 //! The invitation page. It describes the invitation, lets people sign up or join with an existing account,
 //! and then redirects them to the project in the web app.
 //!
-//! The page works without scripts and is only an adapter: all decisions are made by the REST API.
+//! Browsers that run scripts get the web app instead. In both cases, the REST API makes all decisions.
 //! [`super::request_guard`] rejects cross-site submissions of its forms.
 
 use super::auth::basic::Auth;
 use super::auth::rejection::rejection_response;
 use super::auth::{cookie, form};
+use super::guest_page::GuestPage;
 use super::html::{SubmittedForm, page};
 use super::proxy::Client;
 use super::proxy::request_client::describe_client;
@@ -43,8 +44,10 @@ pub fn router(pages: InvitePages) -> Router {
     Router::new().route("/invite/{token}", get(show).post(accept)).with_state(pages)
 }
 
-async fn show(State(pages): State<InvitePages>, uri: Uri) -> Response {
-    render(&pages.invitation(&uri).await, None)
+async fn show(State(pages): State<InvitePages>, request: Request<Body>) -> Response {
+    let page = GuestPage::requested_by(&request);
+    let (parts, _) = request.into_parts();
+    page.render(render(&pages.invitation(&parts.uri).await, None))
 }
 
 /// Accepts an invitation. If the form has a `name` field, a new user is created. Otherwise the user whose

@@ -59,6 +59,7 @@ pub mod counters;
 pub mod dav_projects;
 mod file_content;
 mod framing;
+mod guest_page;
 mod html;
 pub mod invite_page;
 pub mod lease_gate;

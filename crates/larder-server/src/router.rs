@@ -155,6 +155,9 @@ impl HttpService {
             Box::pin(self.log_in(request, None, client, connection)).await
         } else if let Some(room) = rooms::room_id(path).map(str::to_owned) {
             Box::pin(self.room(request, &room, client, connection)).await
+        } else if is_under(path, shares::API_PREFIX) {
+            let base = BasePath::from_request(request.extensions()).to_owned();
+            tus::with_location_prefix(Box::pin(self.share(request, client, connection)).await, &base)
         } else if is_under(path, "/api") {
             let base = BasePath::from_request(request.extensions()).to_owned();
             tus::with_location_prefix(self.api(request, client, connection).await, &base)
@@ -435,10 +438,13 @@ impl HttpService {
             Ok(link) => self.rate_limiter.count_visitor(&link.id, client),
             Err(_) => self.rate_limiter.count_anonymous(client),
         };
-        if let Err(rejection) = rate_check {
-            return self.reject(&rejection, client.address);
+        let is_api = is_under(request.uri().path(), shares::API_PREFIX);
+        match rate_check {
+            Err(rejection) if is_api => self.reject_call(&rejection, client.address),
+            Err(rejection) => self.reject(&rejection, client.address),
+            Ok(()) if is_api => self.shares.call_api(&self.rest, request, link, client, connection).await,
+            Ok(()) => self.shares.response(request, link, client, connection).await,
         }
-        self.shares.response(request, link, client, connection).await
     }
 
     /// Admits a file request and returns its caller, without the client description filled in. Waits if the

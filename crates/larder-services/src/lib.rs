@@ -87,7 +87,7 @@ pub use records::{
     UploadedFile, Versioned, looks_like_token,
 };
 pub use schedules::{ClaimedRun, RunClaim, RunReport, ScheduleSpec, Schedules};
-pub use shares::{ShareLinks, ShareTarget};
+pub use shares::{ShareLinks, ShareTarget, unknown_link};
 pub use tokens::{NewToken, Tokens};
 pub use transfers::{
     NewTransfer, TransferFilter, TransferNotification, TransferReport, TransferStatus, Transfers,
@@ -222,7 +222,7 @@ impl Services {
         let idempotency = IdempotencyStore::new(&deps);
         let tokens = Tokens::new(&deps);
         let shares = ShareLinks::new(&deps, &settings.public_url);
-        let uploads = Uploads::new(&deps, settings.uploads);
+        let uploads = Uploads::new(&deps, &shares, settings.uploads);
         let transfers = Transfers::new(&deps);
         let schedules = Schedules::new(&deps, &tokens, settings.admin_only_schedules);
         let members = Members::new(&deps, &tokens, &shares, &uploads);

@@ -69,6 +69,9 @@ fn shared_folder_download_resumes_after_a_crash() {
     let page = curl(&server, &link, &browser).stdout;
     assert!(page.contains("2026/") && !page.contains("outside") && page.ends_with("200"), "{page}");
     assert_eq!(status(&server, &archive, &["-b", text(&jar)]), "200", "the cookie is enough");
+    let listing = format!("/api/guest/{}/entries", &link[3..]);
+    let credentials: [&[&str]; 4] = [&[], &["-u", ":wrong password"], &["-u", &login], &["-b", text(&jar)]];
+    assert_eq!(credentials.map(|sent| status(&server, &listing, sent)), ["401", "401", "200", "200"]);
     assert!(curl(&server, &link, &browser).stdout.ends_with("200"), "the form can be sent again");
 
     let full_archive = env.path("whole.zip");
@@ -92,6 +95,7 @@ fn shared_folder_download_resumes_after_a_crash() {
     env.json(&["share", "revoke", "home", id], 60);
     let revoked_page = curl(&server, &link, &["-u", &login]).stdout;
     assert!(revoked_page.ends_with("404"), "{revoked_page}");
+    assert_eq!(status(&server, &listing, &["-u", &login]), "404");
     let unknown = format!("/s/{}", "A".repeat(43));
     for other in [unknown.as_str(), "/s/short", "/s/"] {
         assert_eq!(curl(&server, other, &[]).stdout, revoked_page, "{other} reveals that there was a link");
@@ -164,6 +168,8 @@ fn upload_link_accepts_files_without_listing_them() {
     let (_, link) = share(&env, &["home/inbox", "--upload"]);
     let rejected = curl(&server, &format!("{link}/"), &["-T", text(&file)]).stdout;
     assert_eq!(rejected, "there is not enough space for this file\n507", "visitors must not learn any sizes");
+    let page = curl(&server, &link, &["-F", &small]).stdout;
+    assert!(page.contains("a.txt and any files after it were not added") && page.ends_with("507"), "{page}");
     server.stop();
     env.assert_no_panic();
 }
@@ -189,6 +195,7 @@ fn limited_link_counts_each_download_once() {
     assert_eq!(status(&server, &one, &["--interface", "127.0.0.2"]), "404", "another client");
     assert_eq!(status(&server, &format!("{link}/two"), &[]), "404", "another file");
     assert_eq!(status(&server, &link, &[]), "404");
+    assert_eq!(status(&server, &format!("/api/guest/{}/entries", &link[3..]), &[]), "404");
     server.stop();
     env.assert_no_panic();
 }

@@ -80,6 +80,7 @@ pub(crate) fn entries(call: &DavCall, folder: &Node, head: Vec<u8>, audience: Pa
     let drive = call.service.drive.clone();
     let walk =
         Walk::new(drive.clone(), folder.id, href(call, &call.url), false).confined_to(call.service.root);
+    let walk = if audience == PageAudience::Members { walk } else { walk.for_people() };
     let estimator = AvailabilityEstimator::default();
     let page = Page { head: Some(head), is_empty: true, walk, drive, estimator, audience };
     Body::stream(call.request_line(), call.queue.clone(), page, None)
@@ -88,9 +89,10 @@ pub(crate) fn entries(call: &DavCall, folder: &Node, head: Vec<u8>, audience: Pa
 /// Returns the page of a single file. `description` is text below its name.
 pub(crate) fn single_file_page(call: &DavCall, name: &Name, file: &Node, description: &str) -> Body {
     let title = name.to_string_lossy();
-    let mut page = head(&title, "", "", "");
     let mut href = href(call, &call.url);
     percent::encode(name.as_bytes(), &mut href);
+    let download = format!("<a class=\"cta\" href=\"{}\">Download</a>", String::from_utf8_lossy(&href));
+    let mut page = head(&title, "", "", &download);
     let size = ByteSize(file.size_bytes()).to_string();
     write_row(&mut page, &href, &title, [description, &size, &time_element(file.mtime)]);
     page.extend_from_slice(PAGE_END.as_bytes());

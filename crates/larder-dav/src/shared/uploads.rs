@@ -86,8 +86,7 @@ impl DropFolder {
         }
     }
 
-    /// Stores `body` as a new file and returns its name. The name differs from `name` if that is taken or
-    /// starts with a dot.
+    /// Stores `body` as a new file and returns its name. The [`FilePublisher`] may change the name.
     ///
     /// # Errors
     /// Returns the error response: 400 if the body is truncated, 413 if it is too large, 507 if there is no
@@ -111,7 +110,7 @@ impl DropFolder {
         body: Incoming,
     ) -> Pin<Box<dyn Future<Output = Result<Name, Rejection>> + Send + '_>> {
         Box::pin(async move {
-            let added = self.receive(without_leading_dot(name), body).await;
+            let added = self.receive(name, body).await;
             added.map_err(|failure| rejection(for_visitors(failure), &self.call.request_line()))
         })
     }
@@ -130,15 +129,6 @@ impl DropFolder {
     }
 }
 
-/// Replaces a leading dot with an underscore. Dotfiles are hidden, and applications read settings from some
-/// of them, so visitors must not be able to create them.
-fn without_leading_dot(name: Name) -> Name {
-    match name.as_bytes() {
-        [b'.', rest @ ..] => Name::new([b"_", rest].concat()).unwrap_or(name),
-        _ => name,
-    }
-}
-
 /// Rewords errors about size. Visitors must not see the project's quota and usage.
 fn for_visitors(failure: Failure) -> Failure {
     match failure.status() {
@@ -154,20 +144,4 @@ fn rejection(failure: Failure, request_line: &RequestLine) -> Rejection {
     let mut response = failure.into_response(request_line);
     larder_http::pages::harden_file(response.headers_mut());
     Box::new(response)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn visitors_cannot_upload_dotfiles() {
-        let names = [(".larderignore", "_larderignore"), ("...", "_.."), ("a.txt", "a.txt")];
-        for (sent, stored) in names {
-            assert_eq!(
-                without_leading_dot(Name::new(sent).expect("the name is valid")).as_bytes(),
-                stored.as_bytes()
-            );
-        }
-    }
 }

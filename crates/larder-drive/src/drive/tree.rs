@@ -78,8 +78,16 @@ impl Tree {
     /// # Errors
     /// `NotFound` or `NotADirectory`. The message contains the path.
     pub fn resolve(&self, path: &DrivePath) -> Result<Node> {
-        let Some((last, folders)) = path.names().split_last() else { return self.node(NodeId::ROOT) };
-        let mut parent = NodeId::ROOT;
+        self.resolve_below(NodeId::ROOT, path)
+    }
+
+    /// Like [`Tree::resolve`], but for a path relative to `root`. The result is never outside `root`.
+    ///
+    /// # Errors
+    /// Same as [`Tree::resolve`].
+    pub fn resolve_below(&self, root: NodeId, path: &DrivePath) -> Result<Node> {
+        let Some((last, folders)) = path.names().split_last() else { return self.node(root) };
+        let mut parent = root;
         for name in folders {
             let node = self.lookup(parent, name).map_err(|e| with_path(path, e))?;
             if !node.is_folder() {

@@ -315,7 +315,7 @@ impl FinalizedUpload {
         self,
         actor: &Actor,
         mut target: WriteTarget,
-        extra_ops: Vec<Op>,
+        extra_ops: impl Fn(NodeId) -> Vec<Op>,
     ) -> Result<Name> {
         let requested_name = target.name.clone();
         for number in 1..=MAX_NUMBERED_NAMES {
@@ -325,7 +325,7 @@ impl FinalizedUpload {
             if self.target_changed(&target, None) {
                 continue;
             }
-            match self.try_publish(actor, &target, &|_, _| extra_ops.clone(), None) {
+            match self.try_publish(actor, &target, &|node, _| extra_ops(node), None) {
                 // Another file took the name concurrently.
                 Err(error) if error.kind() == ErrorKind::Conflict && self.target_changed(&target, None) => {}
                 published => return published.map(|_| target.name),

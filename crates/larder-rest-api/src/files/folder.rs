@@ -98,6 +98,19 @@ pub(crate) fn find(call: &ApiCall) -> HandlerResult {
 
 /// Returns one page of the folder named in the query, which defaults to the project root.
 pub(crate) fn list(call: &ApiCall) -> HandlerResult {
+    let handle = open_project(call, ProjectAction::Read)?;
+    let describer = FileDescriber::new(&call.services, &handle, call.require_caller()?);
+    list_below(call, &handle.drive, NodeId::ROOT, describer)
+}
+
+/// Like [`list`], but paths are relative to `root`. Only an endpoint that passes the project root may accept
+/// the `at` parameter.
+pub(crate) fn list_below(
+    call: &ApiCall,
+    drive: &Drive,
+    root: NodeId,
+    describer: FileDescriber<'_>,
+) -> HandlerResult {
     let query = call.query()?;
     let path_text = query.text("path")?.unwrap_or_default();
     let max_entries = MAX_PAGE_TEXT_BYTES / (path_text.len() + ENTRY_BYTES);
@@ -126,8 +139,7 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
         Some("folder") => true,
         Some(_) => return Err(Failure::invalid("type", "expected folder")),
     };
-    let handle = open_project(call, ProjectAction::Read)?;
-    let folder = find_folder(&handle.drive, &path, at)?;
+    let folder = find_folder(drive, root, &path, at)?;
     let page_request = PageRequest::from_call(call, &format!("{folder} {at:?} {only_folders} {order:?}"))?;
     let page_request = page_request.at_most(max_entries);
     let start = match (page_request.after(), offset, &from) {
@@ -138,13 +150,13 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
         _ => return Err(Failure::invalid("offset", "expected only one of offset, from and cursor")),
     };
     let page = if at.is_some() || only_folders {
-        let mut entries = read_all(&handle.drive, folder, at)?;
+        let mut entries = read_all(drive, folder, at)?;
         entries.retain(|entry| !only_folders || entry.node.is_folder());
         SortedPage::from_entries(&entries, order, start, page_request.limit())
     } else {
-        handle.drive.listing().page(folder, order, start, page_request.limit())?
+        drive.listing().page(folder, order, start, page_request.limit())?
     };
-    let describer = FileDescriber::new(&call.services, &handle, call.require_caller()?).at(at);
+    let describer = describer.at(at);
     let folder_lock = if at.is_some() { None } else { describer.folder_lock(folder)? };
     let entries = page.items.into_iter();
     let entries =
@@ -170,11 +182,11 @@ fn page_reply(call: &ApiCall, mut page: FolderPage) -> Reply {
 }
 
 /// Returns the folder that is at `path`, or that was there at the time `at`.
-fn find_folder(drive: &Drive, path: &DrivePath, at: Option<Timestamp>) -> Result<NodeId> {
+fn find_folder(drive: &Drive, root: NodeId, path: &DrivePath, at: Option<Timestamp>) -> Result<NodeId> {
     if let Some(time) = at {
         return drive.history().folder_at(path, time);
     }
-    let folder = drive.resolve(path)?;
+    let folder = drive.tree().resolve_below(root, path)?;
     if !folder.is_folder() {
         return Err(Error::new(ErrorKind::NotADirectory, format!("{path} is not a folder")));
     }

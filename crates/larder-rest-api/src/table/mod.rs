@@ -2,10 +2,12 @@
 //! documentation all use it.
 //!
 //! Parts of the table are in submodules: `history` for earlier versions and deleted files, `locks` for locks,
-//! `logins` for passkeys and login links, `rooms` for rooms, and `sync` for uploads and devices.
+//! `logins` for passkeys and login links, `rooms` for rooms, `sync` for uploads and devices, and
+//! `guests` for the guests of share links.
 //!
 //! See `docs/decisions/0181-rest-endpoint-table.md`.
 
+mod guests;
 mod history;
 mod locks;
 mod logins;
@@ -359,6 +361,11 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         .hashes_password(),
     Endpoint::new("DELETE", "/api/projects/{project}/shares/{id}", SHARE, shares::remove)
         .summary("Revokes a share link. Members can revoke their own links, and owners can revoke any link."),
+    guests::LINK,
+    guests::FOLDER,
+    guests::TUS_CREATE,
+    guests::TUS_OFFSET,
+    guests::TUS_APPEND,
     Endpoint::new("GET", "/api/invites/{token}", Public, invites::get)
         .summary("Returns the details of an invitation.")
         .returns::<messages::Invitation>(200),

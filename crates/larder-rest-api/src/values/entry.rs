@@ -32,6 +32,8 @@ pub(crate) struct FileDescriber<'a> {
     /// The caller, unless the description is for all members.
     caller: Option<&'a Caller>,
     pins: OnceCell<DevicePins>,
+    /// True to omit the names of members and devices.
+    is_for_guests: bool,
     /// The time at which to count the entries of folders. `None` means now.
     at: Option<Timestamp>,
 }
@@ -54,6 +56,11 @@ impl<'a> FileDescriber<'a> {
         Self { permissions, services: Some(services), project, ..Self::without_services(drive) }
     }
 
+    /// Creates a describer for the guests of a share link.
+    pub(crate) fn for_guests(services: &'a Services, drive: &'a Drive, project: ProjectNumber) -> Self {
+        Self { is_for_guests: true, ..Self::for_all(services, drive, project, Role::Viewer) }
+    }
+
     /// Creates a describer that only uses what the drive itself knows. The drive may be a device's mirror.
     pub(crate) fn without_services(drive: &'a Drive) -> Self {
         Self {
@@ -66,6 +73,7 @@ impl<'a> FileDescriber<'a> {
             count_budget: Cell::new(COUNT_BUDGET),
             caller: None,
             pins: OnceCell::new(),
+            is_for_guests: false,
             at: None,
         }
     }
@@ -116,6 +124,7 @@ impl<'a> FileDescriber<'a> {
             None => LocalState::Available,
         };
         let hash = node.manifest_root().map(|root| self.drive.hashes().get(root)).transpose()?.flatten();
+        let (lock, hosts) = if self.is_for_guests { (None, Vec::new()) } else { (lock, hosts) };
         Ok(FileEntry {
             id: node.id.to_string(),
             path: path.to_text(),

@@ -1,5 +1,5 @@
 //! Share links for visitors without an account. Resolves a link to its file or folder, and handles the
-//! requests for it.
+//! requests for it. Browsers get the web app in place of the plain pages, and the app calls the guest API.
 //!
 //! - `password` prompts for a link's password, and recognizes browsers that have already entered it.
 //! - `downloads` counts downloads for links that have a download limit.
@@ -11,8 +11,10 @@ mod password;
 mod upload_page;
 
 use super::auth::basic::Auth;
+use super::auth::device_token;
 use super::auth::rejection::{Rejection, rejection_response};
 use super::connection_account::ConnectionAccount;
+use super::guest_page::GuestPage;
 use super::html;
 use super::proxy::Client;
 use super::proxy::base_path::BasePath;
@@ -23,10 +25,12 @@ use axum::body::Body;
 use axum::response::Response;
 use downloads::{DownloadCounter, DownloadKey};
 use http::{Method, Request, StatusCode};
+use larder_api_common::{AuthError, Failure};
 use larder_core::{AccountCheck, Error, ErrorKind, Name, Result};
 use larder_dav::{DavSettings, ShareService, SharedNode};
 use larder_drive::Actor;
-use larder_services::{ShareLink, ShareTarget};
+use larder_rest_api::Rest;
+use larder_services::{Caller, ShareLink, ShareTarget, unknown_link};
 use password::{LinkPasswords, is_password_submission};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -34,6 +38,8 @@ use tracing::Span;
 
 /// The prefix of the paths of share links.
 pub(crate) const PREFIX: &str = "/s";
+/// The prefix of the REST endpoints for guests.
+pub(crate) const API_PREFIX: &str = "/api/guest";
 /// The maximum number of threads for share links. They have their own pool, so that users never wait behind
 /// visitors.
 const MAX_THREADS: usize = 32;
@@ -56,7 +62,8 @@ impl Shares {
         Self { auth, service, passwords, downloads: Arc::default() }
     }
 
-    /// Looks up the link in a path under [`PREFIX`]. This reads a few records and never waits for a project.
+    /// Looks up the link in a path under [`PREFIX`] or [`API_PREFIX`]. This reads a few records and never
+    /// waits for a project.
     ///
     /// # Errors
     /// `NotFound` if the link is not valid; errors from the catalog.
@@ -73,18 +80,61 @@ impl Shares {
         connection: &ConnectionAccount,
     ) -> Response {
         let id = link.as_ref().ok().map(|link| link.id.clone());
+        let page = GuestPage::requested_by(&request);
         let result = match link {
             Ok(link) => self.open(request, Arc::new(link), client, connection).await,
             Err(error) => Err(error),
         };
         match result {
-            Ok(response) => response,
-            Err(error) if error.kind() == ErrorKind::NotFound => invalid_link_page(),
+            Ok(response) => page.render(response),
+            Err(error) if error.kind() == ErrorKind::NotFound => page.render(invalid_link_page()),
             Err(error) => {
                 tracing::warn!(link = id, %error, "share link request failed");
                 rejection_response(&Rejection::Busy)
             }
         }
+    }
+
+    /// Passes a guest's request to the REST API. Its traffic is charged to the link.
+    pub(crate) async fn call_api(
+        &self,
+        rest: &Rest,
+        mut request: Request<RequestBody>,
+        link: Result<ShareLink>,
+        client: Client,
+        connection: &ConnectionAccount,
+    ) -> Response {
+        let link = match link {
+            Ok(link) if link.downloads_left != Some(0) => Arc::new(link),
+            other => {
+                let failure = Failure::from(other.err().unwrap_or_else(unknown_link)).for_guests();
+                return failure.into_logged_response(&request.into_parts().0).map(Body::new);
+            }
+        };
+        let guest = Caller::guest(link.clone());
+        Span::current().record("user", guest.user.as_str());
+        let is_admitted = match connection.charge_to(&guest.user, None) {
+            Ok(()) if link.password_hash.is_some() => {
+                self.passwords.is_admitted(&link, request.headers(), client.address).await
+            }
+            charged => charged.map(|()| true),
+        };
+        let caller = match is_admitted {
+            Ok(true) => Ok(guest),
+            Ok(false) => Err(AuthError::Unknown),
+            Err(rejection) => Err(device_token::rejection(&rejection)),
+        };
+        let account_check = self.account_check(&link);
+        connection.access.depend_on(account_check.clone());
+        request.extensions_mut().insert(self.service.queue(&link.id).with_account_check(account_check));
+        rest.handle(request.map(larder_api_common::incoming), caller).await.map(Body::new)
+    }
+
+    /// Returns a check that passes for as long as the link works.
+    fn account_check(&self, link: &Arc<ShareLink>) -> AccountCheck {
+        let services = self.auth.services().clone();
+        let link = link.clone();
+        AccountCheck::new(move || services.shares().is_still_valid(&link))
     }
 
     /// Handles a request for a valid link.
@@ -98,7 +148,6 @@ impl Shares {
         client: Client,
         connection: &ConnectionAccount,
     ) -> Result<Response> {
-        let services = self.auth.services().clone();
         let secret = secret_in_path(request.uri().path()).to_owned();
         let account = format!("link {}", link.id);
         Span::current().record("user", account.as_str());
@@ -123,8 +172,7 @@ impl Shares {
                 Err(rejection) => return Ok(rejection_response(&rejection)),
             }
         }
-        let link_clone = link.clone();
-        let account_check = AccountCheck::new(move || services.shares().is_still_valid(&link_clone));
+        let account_check = self.account_check(&link);
         connection.access.depend_on(account_check.clone());
         if is_visit(&request) {
             let services = self.auth.services().clone();
@@ -259,7 +307,8 @@ fn is_visit<B>(request: &Request<B>) -> bool {
 
 /// Returns the secret in the path of a link.
 fn secret_in_path(path: &str) -> &str {
-    path.split('/').nth(2).unwrap_or_default()
+    let rest = path.strip_prefix(API_PREFIX).or_else(|| path.strip_prefix(PREFIX));
+    rest.and_then(|rest| rest.split('/').nth(1)).unwrap_or_default()
 }
 
 /// Returns the page for any invalid link or path. It is always the same, so it does not reveal which links
@@ -276,7 +325,9 @@ mod tests {
 
     #[test]
     fn paths_contain_the_secret_after_the_prefix() {
-        for (path, secret) in [("/s/abc", "abc"), ("/s/abc/x/y", "abc"), ("/s/", ""), ("/s", "")] {
+        for (path, secret) in
+            [("/s/abc", "abc"), ("/s/abc/x/y", "abc"), ("/api/guest/abc/tus", "abc"), ("/s/", ""), ("/s", "")]
+        {
             assert_eq!(secret_in_path(path), secret, "{path}");
         }
     }

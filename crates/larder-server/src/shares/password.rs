@@ -2,6 +2,7 @@
 //! Applications send it with Basic authentication, under any user name. Attempts are rate limited like
 //! logins.
 
+use super::{API_PREFIX, PREFIX, secret_in_path};
 use crate::auth::basic::Auth;
 use crate::auth::basic_header::parse_credentials;
 use crate::auth::cookie;
@@ -13,7 +14,7 @@ use crate::proxy::request_client::describe_client;
 use crate::request_body::RequestBody;
 use crate::request_guard::RequestGuard;
 use axum::body::Body;
-use axum::response::{IntoResponse, Response};
+use axum::response::{AppendHeaders, IntoResponse, Response};
 use http::header::{self, HeaderMap};
 use http::request::Parts;
 use http::{Method, Request, StatusCode};
@@ -145,15 +146,17 @@ impl LinkPasswords {
     fn admit(&self, request: &Parts, client: Client, value: &str) -> Response {
         let base = BasePath::from_request(&request.extensions);
         let path = request.uri.path();
-        let link_path: Vec<&str> = path.split('/').take(3).collect();
-        let link_path = format!("{base}{}", link_path.join("/"));
+        let secret = secret_in_path(path);
         let secure = if self.guard.is_secure(client, &request.headers) { "; Secure" } else { "" };
-        let cookie = format!(
-            "{COOKIE}={value}; Path={link_path}; Max-Age={COOKIE_LIFETIME_S}; HttpOnly; \
+        let cookies = [PREFIX, API_PREFIX].map(|prefix| {
+            let cookie = format!(
+                "{COOKIE}={value}; Path={base}{prefix}/{secret}; Max-Age={COOKIE_LIFETIME_S}; HttpOnly; \
                  SameSite=Strict{secure}"
-        );
-        let headers = [(header::SET_COOKIE, cookie), (header::LOCATION, format!("{base}{path}"))];
-        (StatusCode::SEE_OTHER, headers).into_response()
+            );
+            (header::SET_COOKIE, cookie)
+        });
+        let location = [(header::LOCATION, format!("{base}{path}"))];
+        (StatusCode::SEE_OTHER, location, AppendHeaders(cookies)).into_response()
     }
 }
 

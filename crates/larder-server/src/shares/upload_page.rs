@@ -13,8 +13,8 @@ use larder_http::pages::escape_html;
 
 /// The methods allowed on an upload link.
 const ALLOWED_METHODS: &str = "GET, HEAD, POST, PUT";
-/// The query parameter with the number of files that were added.
-const ADDED_PARAM: &str = "added=";
+/// The start of the query that reports how many files were added.
+const ADDED_PARAM: &str = "plain&added=";
 
 /// Handles a request for a link that accepts uploads. `publisher` adds the files to the folder, and `meter`
 /// counts their bytes as they arrive.
@@ -92,11 +92,27 @@ async fn receive_form(folder: &DropFolder, content_type: &str, body: RequestBody
             continue;
         }
         if let Err(rejection) = folder.add(stored_name(&name), form.content()).await {
-            return (*rejection).map(Body::new);
+            return rejected_form_page(rejection.status(), &name, added);
         }
         added += 1;
     }
     (StatusCode::SEE_OTHER, [(header::LOCATION, format!("?{ADDED_PARAM}{added}"))]).into_response()
+}
+
+/// Returns the page for a form in which the file `name` was rejected, after `added` files had been stored.
+fn rejected_form_page(status: StatusCode, name: &str, added: u32) -> Response {
+    let name = escape_html(&larder_core::name_text::sanitize_for_display(name));
+    let reason = match status {
+        StatusCode::INSUFFICIENT_STORAGE => "There is not enough space.",
+        StatusCode::PAYLOAD_TOO_LARGE | StatusCode::FORBIDDEN => "The link's upload limit does not allow it.",
+        _ => "Try again later.",
+    };
+    let content = format!(
+        "<h1>Not all files arrived</h1>\n<p>Files added: {added}</p>\n\
+         <p role=\"alert\">{name} and any files after it were not added. {reason}</p>\n\
+         <p><a href=\"?plain\">Back</a></p>\n"
+    );
+    page(status, &content)
 }
 
 /// Returns the name under which a file is stored. Some browsers send the path of the file on their machine.

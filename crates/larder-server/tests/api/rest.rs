@@ -7,6 +7,7 @@ mod events;
 mod files;
 mod followers;
 mod fuzz;
+mod guests;
 mod history;
 mod idempotency;
 mod invites;

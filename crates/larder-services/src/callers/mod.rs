@@ -7,8 +7,8 @@ pub(crate) use token_uses::TokenUses;
 use crate::ServicesDeps;
 use crate::cache::Cache;
 use crate::records::{
-    Account, AccountState, AuditEvent, BrowserSession, Records, RequestClient, Scopes, ServerRole, Token,
-    TokenKind, Versioned,
+    Account, AccountState, AuditEvent, BrowserSession, Records, RequestClient, Scopes, ServerRole, ShareLink,
+    Token, TokenKind, Versioned,
 };
 use larder_core::{Error, ErrorCode, ProjectNumber, Result, Timestamp};
 use larder_drive::Clock;
@@ -38,6 +38,8 @@ pub enum Credentials {
     Session(BrowserSession),
     /// Access to the data directory, for commands on the server's machine.
     Operator,
+    /// The secret of a share link, and its password if it has one. The caller is a guest, not a user.
+    Link(Arc<ShareLink>),
 }
 
 /// A fingerprint of an account, used to invalidate password-authenticated callers. It changes with the
@@ -95,6 +97,24 @@ impl Caller {
         }
     }
 
+    /// Returns a guest of a share link, whose password must already have been checked. A guest is not a
+    /// member of any project, because user names cannot contain spaces.
+    pub fn guest(link: Arc<ShareLink>) -> Self {
+        Self {
+            user: format!("link {}", link.id),
+            server_role: ServerRole::User,
+            scopes: Scopes::Read,
+            only_project: Some(link.project),
+            credentials: Credentials::Link(link),
+            client: None,
+        }
+    }
+
+    /// Returns the share link if the caller is a guest.
+    pub fn link(&self) -> Option<&ShareLink> {
+        if let Credentials::Link(link) = &self.credentials { Some(link) } else { None }
+    }
+
     /// Returns the caller for a correct password. If the account has a second factor, the caller has no
     /// access until it has passed [`crate::Logins::verify_code`].
     pub(crate) fn with_password(account: &Account) -> Self {
@@ -117,7 +137,10 @@ impl Caller {
     pub fn token(&self) -> Option<&Token> {
         match &self.credentials {
             Credentials::Token(token) => Some(token),
-            Credentials::Password(_) | Credentials::Session(_) | Credentials::Operator => None,
+            Credentials::Password(_)
+            | Credentials::Session(_)
+            | Credentials::Operator
+            | Credentials::Link(_) => None,
         }
     }
 
@@ -126,7 +149,7 @@ impl Caller {
         match &self.credentials {
             Credentials::Token(token) => Some(token.name.clone()),
             Credentials::Operator => Some(SERVER_MACHINE.to_owned()),
-            Credentials::Password(_) | Credentials::Session(_) => None,
+            Credentials::Password(_) | Credentials::Session(_) | Credentials::Link(_) => None,
         }
     }
 
@@ -134,7 +157,10 @@ impl Caller {
     pub fn session(&self) -> Option<&BrowserSession> {
         match &self.credentials {
             Credentials::Session(session) => Some(session),
-            Credentials::Password(_) | Credentials::Token(_) | Credentials::Operator => None,
+            Credentials::Password(_)
+            | Credentials::Token(_)
+            | Credentials::Operator
+            | Credentials::Link(_) => None,
         }
     }
 
@@ -181,7 +207,7 @@ impl Caller {
     pub fn require_password_in_request(&self) -> Result<()> {
         match self.credentials {
             Credentials::Password(_) | Credentials::Operator => Ok(()),
-            Credentials::Token(_) | Credentials::Session(_) => {
+            Credentials::Token(_) | Credentials::Session(_) | Credentials::Link(_) => {
                 Err(Error::denied("this requires the user's password in the request"))
             }
         }
@@ -241,6 +267,7 @@ impl Caller {
             Credentials::Password(fingerprint) => AccountFingerprint::from_account(account) != *fingerprint,
             Credentials::Session(session) => !session.is_valid_for(account),
             Credentials::Token(_) | Credentials::Operator => false,
+            Credentials::Link(_) => true,
         };
         if !is_changed {
             return Ok(());
@@ -252,7 +279,10 @@ impl Caller {
     pub(crate) fn audit_event(&self, kind: &'static str, object: &str) -> AuditEvent {
         let actor = match self.credentials {
             Credentials::Operator => OPERATOR,
-            Credentials::Password(_) | Credentials::Token(_) | Credentials::Session(_) => self.user.as_str(),
+            Credentials::Password(_)
+            | Credentials::Token(_)
+            | Credentials::Session(_)
+            | Credentials::Link(_) => self.user.as_str(),
         };
         let token = self.token().map(|token| &token.id).or(self.session().map(|session| &session.id));
         AuditEvent {
@@ -338,6 +368,7 @@ impl Callers {
     pub fn revalidate(&self, caller: &Caller) -> Result<bool> {
         let exists = match &caller.credentials {
             Credentials::Operator => return Ok(true),
+            Credentials::Link(link) => return Ok(self.records.find::<ShareLink>(&link.key)?.is_some()),
             Credentials::Password(fingerprint) => {
                 return Ok(self
                     .active_account(&caller.user)?

@@ -7,7 +7,7 @@ use larder_rest_proto::ShareKind;
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
 
-/// A share link. It does not implement `Debug`, to keep the password hash out of logs.
+/// A share link.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShareLink {
     /// The BLAKE3 hash of the secret, which is the key of the record.
@@ -69,6 +69,13 @@ impl ShareLink {
     /// same format as tokens.
     pub(crate) fn key_for_secret(secret: &str) -> Option<Vec<u8>> {
         Token::key_for_secret(secret)
+    }
+}
+
+/// Omits the password hash, to keep it out of logs.
+impl std::fmt::Debug for ShareLink {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ShareLink").field("id", &self.id).finish_non_exhaustive()
     }
 }
 

@@ -109,6 +109,9 @@ pub struct Upload {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "parts")]
     pub partial_ids: Vec<String>,
+    /// True for a guest's upload through a share link. `path` is then only a name in the shared folder.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_from_guest: bool,
     /// Fields that this release does not know.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
@@ -153,9 +156,9 @@ impl Upload {
     }
 
     /// Returns the quota reserved until the file is published. For a concatenated file, the partial uploads
-    /// hold the reservation.
+    /// hold the reservation. Guests reserve nothing, so that they cannot block members' uploads.
     pub(crate) fn reserved_bytes(&self) -> u64 {
-        if self.partial_ids.is_empty() { self.size_bytes } else { 0 }
+        if self.partial_ids.is_empty() && !self.is_from_guest { self.size_bytes } else { 0 }
     }
 
     /// Returns the lookup key of the numbered upload that `user` has named `name`.

@@ -11,7 +11,8 @@ mod parcels;
 mod target;
 mod update;
 
-pub use target::ShareTarget;
+pub(crate) use incoming::over_upload_limit;
+pub use target::{ShareTarget, unknown_link};
 
 use crate::access::{Access, ProjectAction, authorize};
 use crate::callers::{Caller, Callers, TokenUses};
@@ -49,8 +50,8 @@ pub struct ShareLinks {
     recent_visits: TokenUses,
     /// Serializes the publishing of uploaded files for each link.
     upload_locks: KeyedLocks,
-    /// The bytes of file content that each link has received since the server started, by link ID.
-    received_bytes: Mutex<HashMap<String, u64>>,
+    /// What each link has received since the server started, by link ID.
+    received: Mutex<HashMap<String, incoming::Received>>,
 }
 
 impl ShareLinks {
@@ -67,7 +68,7 @@ impl ShareLinks {
             public_url: public_url.to_owned(),
             recent_visits: TokenUses::default(),
             upload_locks: KeyedLocks::default(),
-            received_bytes: Mutex::default(),
+            received: Mutex::default(),
         })
     }
 

@@ -69,6 +69,15 @@ impl ShareLinks {
         Ok(ShareTarget { drive, id_offset, node, name: name.ok_or_else(unknown_link)?, upload_bytes_left })
     }
 
+    /// Returns the target of a link, if the link still accepts uploads.
+    ///
+    /// # Errors
+    /// `NotFound` if it does not; errors from [`ShareLinks::open`].
+    pub(crate) fn open_for_upload(&self, link: &ShareLink) -> Result<ShareTarget> {
+        let current = self.live_share(&link.key)?.filter(|current| current.kind.allows_upload());
+        self.open(&current.ok_or_else(unknown_link)?)
+    }
+
     /// Repeats the permission check during a long request. Returns true if the link still exists and its
     /// creator may still share the project's files.
     ///
@@ -149,6 +158,7 @@ impl ShareLinks {
     }
 }
 
-fn unknown_link() -> Error {
+/// Returns the error for a link that does not work. It does not reveal the reason.
+pub fn unknown_link() -> Error {
     Error::not_found("this link does not exist or has expired").with_code(ErrorCode::LinkExpired)
 }

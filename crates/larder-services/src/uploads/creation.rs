@@ -11,11 +11,11 @@ use super::{
 use crate::access::ProjectAction;
 use crate::callers::Caller;
 use crate::records::{
-    GuardRecord, Precondition, Prepared, RecordChanges, UnknownFields, Upload, UploadState, Versioned,
-    random_hex, unknown_project,
+    GuardRecord, Precondition, Prepared, RecordChanges, ShareLink, UnknownFields, Upload, UploadState,
+    Versioned, random_hex, unknown_project,
 };
 use larder_core::{
-    DrivePath, Error, ErrorKind, MAX_FILE_BYTES, MINUTE_NS, ProjectNumber, Result, Timestamp, existing,
+    DrivePath, Error, ErrorKind, MAX_FILE_BYTES, MINUTE_NS, Name, ProjectNumber, Result, Timestamp, existing,
 };
 use larder_drive::Drive;
 use larder_store::catalog::RecordRange;
@@ -34,6 +34,8 @@ const MAX_PARTIAL_UPLOADS: usize = 50;
 /// How long an upload stays active after its last use: 5 minutes. A client that recovers from a network error
 /// resumes within this time.
 const ACTIVE_WINDOW_NS: i64 = 5 * MINUTE_NS;
+/// The maximum number of active uploads per share link. A browser runs up to five, so this serves 40 guests.
+const MAX_ACTIVE_PER_LINK: u64 = 200;
 /// The ratio of a user's open upload limit to their active upload limit.
 const OPEN_TO_ACTIVE_RATIO: u64 = 10;
 /// The length of the resume token before hex encoding.
@@ -90,7 +92,40 @@ impl Uploads {
     /// - `Conflict` if other uploads were evicted to make room, so that a [`retry`](crate::retry) will
     ///   succeed.
     pub fn start(&self, caller: &Caller, spec: UploadSpec) -> Result<Prepared<Upload>> {
-        self.prepare_upload(caller, spec, &[])
+        match caller.link() {
+            Some(link) => self.prepare_guest_upload(caller, link, &spec),
+            None => self.prepare_upload(caller, spec, &[]),
+        }
+    }
+
+    /// Prepares a sequential upload into the folder of a share link. Guests choose only the file's name and
+    /// size. The folder is not read, so the result reveals nothing about its contents.
+    fn prepare_guest_upload(
+        &self,
+        caller: &Caller,
+        link: &ShareLink,
+        spec: &UploadSpec,
+    ) -> Result<Prepared<Upload>> {
+        let name = Name::truncated(spec.path.rsplit('/').next().unwrap_or_default())?;
+        let spec = UploadSpec {
+            project: String::new(),
+            path: name.to_text().into_owned(),
+            size_bytes: spec.size_bytes,
+            layout: PartLayout::Sequential,
+            hash: None,
+            if_version: None,
+            mtime: None,
+            device: None,
+            metadata: None,
+            is_partial: false,
+        };
+        let upload = self.new_record(caller, link.project, spec)?;
+        let open_counter = self.make_room_for_upload(caller, &[])?;
+        self.shares.admit_upload(link, upload.size_bytes)?;
+        let mut changes = RecordChanges::default();
+        changes.set_count(&open_counter, open_counter.record.count + 1);
+        changes.put(&upload, Precondition::Absent);
+        Ok(Prepared { value: upload, changes, records: self.records.clone() })
     }
 
     /// Prepares a file that concatenates earlier partial uploads to the same project. [`Uploads::finish`]
@@ -147,7 +182,7 @@ impl Uploads {
         let member = self.records.member(project.number, &caller.user)?.ok_or_else(unknown_project)?;
         changes.require_unchanged(&account);
         changes.require_unchanged(&member);
-        let open_counter = self.make_room_for_upload(&caller.user, partial_ids)?;
+        let open_counter = self.make_room_for_upload(caller, partial_ids)?;
         let reserved_counter = self.records.guard(&reservation_guard_name(project.number))?;
         // A partial upload does not replace a file.
         let replaced_bytes =
@@ -205,6 +240,7 @@ impl Uploads {
             is_numbered: layout == PartLayout::Numbered,
             is_partial,
             partial_ids: Vec::new(),
+            is_from_guest: caller.link().is_some(),
             unknown_fields: UnknownFields::new(),
         }))
     }
@@ -228,16 +264,23 @@ impl Uploads {
         self.records.find_in(Some(Upload::BY_RESUME_KEY), &resume_key)
     }
 
-    /// Makes room for another upload of `user`, and returns the counter record of their open uploads. If
+    /// Makes room for another upload of `caller`, and returns the counter record of their open uploads. If
     /// there are too many, evicts the least recently used. Active uploads, their partial uploads, and
     /// `partial_ids` are never evicted.
     ///
     /// # Errors
     /// `RateLimited` if too many uploads are active; store errors.
-    fn make_room_for_upload(&self, user: &str, partial_ids: &[String]) -> Result<Versioned<GuardRecord>> {
+    fn make_room_for_upload(
+        &self,
+        caller: &Caller,
+        partial_ids: &[String],
+    ) -> Result<Versioned<GuardRecord>> {
+        let user = caller.user.as_str();
+        let limit =
+            if caller.link().is_some() { MAX_ACTIVE_PER_LINK } else { self.settings.max_active_per_user };
         // A file's partial uploads may already use up the limit of active uploads, so allow extra room for
         // the upload that concatenates them.
-        let max_active = self.settings.max_active_per_user * if partial_ids.is_empty() { 1 } else { 2 };
+        let max_active = limit * if partial_ids.is_empty() { 1 } else { 2 };
         loop {
             // Read the counter before the uploads, so that a concurrently created upload causes a conflict.
             let open_counter = self.records.guard(&count_guard_name(user))?;
@@ -252,8 +295,7 @@ impl Uploads {
             if let Some(example) = active.first().filter(|_| active.len() as u64 >= max_active) {
                 return Err(too_many_uploads(user, active.len(), example));
             }
-            let is_full =
-                open_counter.record.count >= self.settings.max_active_per_user * OPEN_TO_ACTIVE_RATIO;
+            let is_full = open_counter.record.count >= limit * OPEN_TO_ACTIVE_RATIO;
             let is_needed = |id: &String| {
                 partial_ids.contains(id) || active.iter().any(|upload| upload.partial_ids.contains(id))
             };

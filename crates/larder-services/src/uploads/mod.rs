@@ -7,6 +7,8 @@
 //! first cancels the upload, then removes the receipt. As a result, any commit with a precondition on the
 //! receipt fails once the upload has been removed.
 //!
+//! The guests of a share link upload as one user, named after the link. `shares` applies the link's limits.
+//!
 //! See `docs/decisions/0186-publish-uploads-in-one-commit.md`.
 
 mod creation;
@@ -30,6 +32,7 @@ use crate::records::{
     Precondition, Receipt, RecordChanges, RecordPage, Records, Upload, UploadPart, UploadState, UploadedFile,
     Versioned, unknown_project,
 };
+use crate::shares::ShareLinks;
 use crate::{SharedDeps, retry};
 use larder_core::{DAY_NS, DrivePath, Error, ErrorKind, Location, ProjectNumber, Result, Timestamp};
 use larder_drive::{Drive, KeyedLocks};
@@ -144,6 +147,7 @@ pub struct Uploads {
     callers: Arc<Callers>,
     drives: Arc<Drives>,
     access: Arc<Access>,
+    shares: Arc<ShareLinks>,
     settings: UploadSettings,
     /// The parts that are being received.
     writers: Writers,
@@ -152,7 +156,7 @@ pub struct Uploads {
 }
 
 impl Uploads {
-    pub(crate) fn new(deps: &SharedDeps, settings: UploadSettings) -> Arc<Self> {
+    pub(crate) fn new(deps: &SharedDeps, shares: &Arc<ShareLinks>, settings: UploadSettings) -> Arc<Self> {
         Arc::new(Self {
             records: deps.records.clone(),
             home: deps.home.clone(),
@@ -160,6 +164,7 @@ impl Uploads {
             callers: deps.callers.clone(),
             drives: deps.drives.clone(),
             access: deps.access.clone(),
+            shares: shares.clone(),
             settings,
             writers: Writers::default(),
             publish_locks: KeyedLocks::default(),
@@ -331,6 +336,9 @@ impl Uploads {
 
     /// Returns the drive of an active project if the caller may write there.
     fn writable_drive(&self, caller: &Caller, project: ProjectNumber) -> Result<Arc<Drive>> {
+        if let Some(link) = caller.link().filter(|link| link.project == project) {
+            return Ok(self.shares.open_for_upload(link)?.drive);
+        }
         let active = self.access.own_projects(&caller.user)?.active;
         let visible = active.iter().find(|visible| visible.number == project).ok_or_else(unknown_project)?;
         Ok(self.access.open_project(caller, &visible.id, ProjectAction::Write)?.drive)

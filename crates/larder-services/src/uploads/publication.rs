@@ -16,6 +16,7 @@ use crate::records::{
 use crate::retry;
 use larder_core::{
     ChunkId, DAY_NS, DrivePath, Error, ErrorKind, Name, Node, NodeId, ProjectNumber, Result, existing,
+    name_text,
 };
 use larder_drive::{
     Actor, Drive, FinalizedUpload, Frontend, WriteTarget, preconditions_if_disconnected, store_hash_op,
@@ -174,7 +175,11 @@ impl Uploads {
         }
         let hash = upload.hash.as_ref().map(|expected| verify_hash(&content, expected)).transpose()?;
         let hash = hash.and_then(|hash| store_hash_op(content.root(), hash));
-        if !self.access.still_permits(caller, upload.project, ProjectAction::Write) {
+        let is_permitted = match caller.link() {
+            Some(link) => self.shares.is_still_valid(link),
+            None => self.access.still_permits(caller, upload.project, ProjectAction::Write),
+        };
+        if !is_permitted {
             return Err(Error::denied("this user or device no longer has access"));
         }
         let UploadDestination { actor, mut target, .. } =
@@ -182,9 +187,6 @@ impl Uploads {
         let mut preconditions = RecordChanges::default();
         receipts.iter().for_each(|receipt| preconditions.require_unchanged(receipt));
         target.expect.extend(records.commit_parts(preconditions).0);
-        target
-            .expect
-            .extend(preconditions_if_disconnected((target.parent, target.name.clone()), existing_file));
         target.mtime = target.mtime.or(upload.mtime);
         let etag = content.root().etag();
         let record = |node, is_new| {
@@ -195,6 +197,15 @@ impl Uploads {
             changes.put(&Receipt { published: Some(file), ..receipt.record.clone() }, Precondition::Any);
             records.commit_parts(changes).1.into_iter().chain(hash.clone()).collect()
         };
+        if let Some(link) = caller.link() {
+            return self
+                .shares
+                .publish_upload_with(link, content, &actor, target, |node| record(node, true))
+                .map(drop);
+        }
+        target
+            .expect
+            .extend(preconditions_if_disconnected((target.parent, target.name.clone()), existing_file));
         content.publish_with(&actor, target, record).map(drop)
     }
 
@@ -260,7 +271,11 @@ fn is_outdated(records: &Records, receipts: &[Versioned<Receipt>]) -> Result<boo
 /// Errors from [`expected_version`]; `NotADirectory` if the parent is not a folder.
 fn default_destination(caller: &Caller, session: &UploadSession) -> Result<Option<UploadDestination>> {
     let UploadSession { upload, drive, .. } = session;
-    let Some((parent, name)) = existing(resolve_location(drive, &upload.path))? else {
+    let location = match caller.link() {
+        Some(link) => Some((link.node, Name::new(name_text::decode(&upload.path))?)),
+        None => existing(resolve_location(drive, &upload.path))?,
+    };
+    let Some((parent, name)) = location else {
         return if upload.if_version.unwrap_or_default() == 0 {
             Ok(None)
         } else {

@@ -7,6 +7,7 @@ use super::{MAX_PARTS, UploadSession, UploadStatus, Uploads};
 use crate::callers::Caller;
 use crate::records::{Precondition, RecordChanges, Upload, UploadPart, Versioned};
 use crate::retry;
+use crate::shares::over_upload_limit;
 use larder_core::{Error, ErrorKind, MINUTE_NS, Result};
 use larder_drive::FinalizedUpload;
 use parking_lot::Mutex;
@@ -88,13 +89,18 @@ impl PartWriter {
     ///
     /// # Errors
     /// `Conflict` if another request has started sending the same part; `TooLarge` past the end of the part
-    /// or file; `NoSpace` and other disk errors.
+    /// or file, or over the limit of a guest's link; `NoSpace` and other disk errors.
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
         self.guard.check_not_superseded()?;
         let written_bytes = self.written_bytes.saturating_add(bytes.len() as u64);
         if written_bytes > self.max_bytes {
             let message = format!("too many bytes: {} were expected", self.max_bytes);
             return Err(Error::new(ErrorKind::TooLarge, message));
+        }
+        if let Some(link) = self.caller.link()
+            && !self.guard.uploads.shares.count_received(link, bytes.len() as u64)
+        {
+            return Err(over_upload_limit());
         }
         if let Some(mut content) = self.content.take() {
             content.write(bytes)?;
@@ -125,6 +131,9 @@ impl PartWriter {
         let Some(content) = content.filter(|_| written_bytes > 0) else {
             return guard.uploads.status(&caller, &id);
         };
+        if let Some(link) = caller.link() {
+            guard.uploads.shares.count_record(link)?;
+        }
         let content = content.finalize()?;
         let offset = guard.key.1;
         let stored = retry(|| guard.uploads.store_part(&caller, &id, offset, &content))?;

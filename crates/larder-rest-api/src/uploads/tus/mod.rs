@@ -20,7 +20,7 @@ use http::{Response, StatusCode};
 use http_body::Body as _;
 use larder_api_common::response::{self, BodyReader};
 use larder_api_common::{Body, Failure};
-use larder_core::{Error, ErrorKind, MAX_FILE_BYTES};
+use larder_core::{Error, ErrorKind, MAX_FILE_BYTES, percent};
 use larder_http::{BodyWriter, UserQueue};
 use larder_rest_proto::time;
 use larder_services::{ProjectAction, UploadSpec, UploadStatus};
@@ -108,7 +108,7 @@ async fn create_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure
         let id = start(&queue, &call, spec, partial_ids).await?;
         let finished =
             run_blocking(&queue, &call, move |services, caller| services.uploads().finish(caller, &id));
-        return Ok(created_response(&finished.await?));
+        return Ok(created_response(&call, &finished.await?));
     }
     let body = if body.is_end_stream() {
         None
@@ -140,7 +140,7 @@ async fn create_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure
         let _ =
             run_blocking(&queue, &call, move |services, caller| services.uploads().cancel(caller, &id)).await;
     }
-    Ok(created_response(&stored?))
+    Ok(created_response(&call, &stored?))
 }
 
 /// Starts an upload and returns its ID. If any partial uploads are given, the new upload is their
@@ -154,7 +154,9 @@ async fn start(
     let call = call.clone();
     let started = queue.call_checked(move || {
         let caller = call.require_caller()?;
-        call.services.access().check(caller, &spec.project, ProjectAction::Write)?;
+        if caller.link().is_none() {
+            call.services.access().check(caller, &spec.project, ProjectAction::Write)?;
+        }
         let prepare = || match &partial_ids[..] {
             [] => call.services.uploads().start(caller, spec.clone()),
             partial_ids => call.services.uploads().concatenate(caller, spec.clone(), partial_ids),
@@ -212,7 +214,7 @@ async fn read_offset(streamed: StreamedCall) -> Result<Response<Body>, Failure> 
     if upload.is_partial {
         headers.insert(UPLOAD_CONCAT, HeaderValue::from_static("partial"));
     } else if !upload.partial_ids.is_empty() {
-        let partial_paths: Vec<String> = upload.partial_ids.iter().map(|id| upload_path(id)).collect();
+        let partial_paths: Vec<String> = upload.partial_ids.iter().map(|id| upload_path(&call, id)).collect();
         headers.insert(UPLOAD_CONCAT, header_value(&format!("final;{}", partial_paths.join(" "))));
     }
     Ok(response)
@@ -345,15 +347,18 @@ fn check_version(headers: &HeaderMap) -> Result<(), Failure> {
 }
 
 /// Returns the response to a creation request.
-fn created_response(status: &UploadStatus) -> Response<Body> {
+fn created_response(call: &ApiCall, status: &UploadStatus) -> Response<Body> {
     let mut response = offset_response(StatusCode::CREATED, status);
-    response.headers_mut().insert(header::LOCATION, header_value(&upload_path(&status.upload.id())));
+    response.headers_mut().insert(header::LOCATION, header_value(&upload_path(call, &status.upload.id())));
     response
 }
 
 /// Returns the URL path of an upload.
-fn upload_path(id: &str) -> String {
-    format!("/api/tus/{id}")
+fn upload_path(call: &ApiCall, id: &str) -> String {
+    match call.param("token") {
+        "" => format!("/api/tus/{id}"),
+        token => format!("/api/guest/{}/tus/{id}", percent::encoded(token)),
+    }
 }
 
 fn offset_response(code: StatusCode, status: &UploadStatus) -> Response<Body> {

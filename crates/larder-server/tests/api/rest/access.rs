@@ -39,6 +39,8 @@ const RECENT_OWNER: Row = [401, 403, 403, 403, 403, 0, 0, 404, 403, 403, 403, 0]
 const SHARE: Row = [401, 403, 403, 403, 0, 0, 404, 404, 404, 404, 404, 404];
 const READ_FILES: Row = [401, 0, 0, 0, 0, 0, 404, 404, 404, 404, 404, 404];
 const WRITE_FILES: Row = [401, 403, 0, 403, 0, 0, 404, 404, 404, 404, 404, 404];
+/// Only the guests of a share link, who are tested in `guests`.
+const GUEST: Row = [401, 403, 403, 403, 403, 403, 403, 403, 403, 403, 403, 403];
 
 /// The endpoints. The last row makes the members leave the project.
 const EXPECTED: &[(&str, Row)] = &[
@@ -146,6 +148,11 @@ const EXPECTED: &[(&str, Row)] = &[
     ("GET /api/shares", [401, 403, 403, 0, 0, 0, 0, 0, 0, 403, 0, 0]),
     ("PATCH /api/projects/{project}/shares/{id}", SHARE),
     ("DELETE /api/projects/{project}/shares/{id}", SHARE),
+    ("GET /api/guest/{token}", GUEST),
+    ("GET /api/guest/{token}/entries", GUEST),
+    ("POST /api/guest/{token}/tus", GUEST),
+    ("HEAD /api/guest/{token}/tus/{id}", GUEST),
+    ("PATCH /api/guest/{token}/tus/{id}", GUEST),
     ("GET /api/invites/{token}", OPEN),
     ("POST /api/invites/{token}/accept", [0, 403, 403, 0, 0, 0, 0, 0, 0, 0, 0, 0]),
     ("POST /api/rooms", READ),

@@ -27,6 +27,8 @@ const TESTED_ELSEWHERE: [&str; 5] = [
 /// Endpoints that create nothing, or nothing that could be duplicated. Add a new endpoint here only if that
 /// is true for it.
 const NON_CREATING_ENDPOINTS: &[&str] = &[
+    // Guests share one name, so a key could return another guest's upload.
+    "/api/guest/{token}/tus",
     // In rooms, clients choose the ids.
     "/api/rooms",
     "/api/rooms/{room_id}/join",

@@ -24,7 +24,13 @@ const BYTES: (&str, &str) = ("Content-Type", "application/offset+octet-stream");
 const METADATA: (&str, &str) = ("Upload-Metadata", "filename YS5iaW4=,type");
 
 /// Sends a tus 1.0.0 request.
-fn tus(world: &World, requester: &Caller, line: &str, headers: &[(&str, &str)], body: &[u8]) -> TestResponse {
+pub(super) fn tus(
+    world: &World,
+    requester: &Caller,
+    line: &str,
+    headers: &[(&str, &str)],
+    body: &[u8],
+) -> TestResponse {
     let headers = [&[VERSION][..], headers].concat();
     let response = send_bytes(world, Ok(requester), line, &headers, body.to_vec());
     assert_eq!(response.header("tus-resumable"), Some("1.0.0"), "{line}");
@@ -43,14 +49,20 @@ fn create(world: &World, requester: &Caller, length: usize, headers: &[(&str, &s
 }
 
 /// Appends bytes at an offset.
-fn append(world: &World, requester: &Caller, url: &str, offset: usize, bytes: &[u8]) -> TestResponse {
+pub(super) fn append(
+    world: &World,
+    requester: &Caller,
+    url: &str,
+    offset: usize,
+    bytes: &[u8],
+) -> TestResponse {
     let offset = offset.to_string();
     let headers = [BYTES, ("Upload-Offset", offset.as_str())];
     tus(world, requester, &format!("PATCH {url}"), &headers, bytes)
 }
 
 /// Sends a HEAD request, and returns its status and the upload offset.
-fn offset(world: &World, requester: &Caller, url: &str) -> (u16, Option<usize>) {
+pub(super) fn offset(world: &World, requester: &Caller, url: &str) -> (u16, Option<usize>) {
     let response = tus(world, requester, &format!("HEAD {url}"), &[], b"");
     (
         response.status,
