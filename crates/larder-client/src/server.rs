@@ -140,6 +140,12 @@ impl RemoteServer {
     /// Converts an error response into an error. `problem` is its body if that has the type [`PROBLEM_JSON`];
     /// `sent_authorization` is the Authorization header of the request.
     pub(crate) fn rejection(&self, head: &Parts, problem: Option<&[u8]>, sent_authorization: &str) -> Error {
+        if let Some(address) = self.base_url.strip_prefix("http://")
+            && let Some(location) = head.headers.get(header::LOCATION)
+            && location.as_bytes().starts_with(format!("https://{address}/").as_bytes())
+        {
+            return self.requires_tls();
+        }
         let value = head.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
         // Only the seconds form of `Retry-After` is supported. The date form would need a clock that agrees
         // with the server's.
@@ -227,12 +233,17 @@ impl RemoteServer {
                 .with_hint(hint);
         }
         if is_not_http(&*source) && self.base_url.starts_with("http://") {
-            return Error::new(self.foreign_error_kind, format!("{} does not use plain HTTP", self.base_url))
-                .with_hint("use https:// in its URL");
+            return self.requires_tls();
         }
         Error::unavailable(format!("{} cannot be reached", self.base_url))
             .with_source(source)
             .with_hint("check the URL and that the server is running, or try again later")
+    }
+
+    /// Returns the error for an `http://` URL of a server that only accepts TLS.
+    fn requires_tls(&self) -> Error {
+        Error::new(self.foreign_error_kind, format!("{} does not use plain HTTP", self.base_url))
+            .with_hint("use https:// in its URL")
     }
 
     /// Returns the error for a certificate that is not trusted.

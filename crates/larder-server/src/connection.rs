@@ -13,6 +13,7 @@ use super::request_body::{self, UnreadBody};
 use super::router::HttpService;
 use super::stream::{LimitedStream, OpenSocket};
 use super::tls::challenges::ACME_ALPN_PROTOCOL;
+use super::tls::redirect;
 use crate::bandwidth::accounts::AccountTree;
 use axum::body::{Body, Bytes, HttpBody};
 use futures_util::StreamExt;
@@ -34,8 +35,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 
-/// Maximum time for a TLS handshake.
+/// Maximum time for a TLS handshake, or for redirecting a plain HTTP request.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of a request head, matching the limit in `framing`.
 const MAX_HEADER_BYTES: usize = super::framing::MAX_HEAD_BYTES;
@@ -79,21 +81,23 @@ impl Connection {
         if let Err(error) = socket.set_nodelay(true) {
             tracing::debug!(%error, "cannot set TCP_NODELAY");
         }
-        match tls {
-            None => self.serve(socket).await,
-            Some(acceptor) => {
-                let handshake = tokio::select! {
-                    handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket)) => handshake,
-                    () = self.slot.close_requested() => return,
-                };
-                match handshake {
-                    // This was an ACME CA validating a challenge certificate, so there is nothing to serve.
-                    Ok(Ok(stream)) if stream.get_ref().1.alpn_protocol() == Some(ACME_ALPN_PROTOCOL) => {}
-                    Ok(Ok(stream)) => self.serve(stream).await,
-                    Ok(Err(error)) => tracing::debug!(peer = %self.peer, %error, "TLS handshake failed"),
-                    Err(_) => tracing::debug!(peer = %self.peer, "TLS handshake timed out"),
-                }
-            }
+        let Some(acceptor) = tls else { return self.serve(socket).await };
+        let mut stop = self.stop.clone();
+        // Browsers open spare connections, which must not delay a shutdown for the whole handshake timeout.
+        let stopped = async {
+            drop(stop.wait_for(|stop| *stop).await);
+            tokio::time::sleep(FIRST_REQUEST_TIMEOUT).await;
+        };
+        let outcome = tokio::select! {
+            outcome = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(socket, acceptor)) => outcome,
+            () = self.slot.close_requested() => return,
+            () = stopped => return,
+        };
+        match outcome {
+            Ok(Ok(Some(stream))) => self.serve(stream).await,
+            Ok(Ok(None)) => {}
+            Ok(Err(error)) => tracing::debug!(peer = %self.peer, %error, "TLS handshake failed"),
+            Err(_) => tracing::debug!(peer = %self.peer, "TLS handshake timed out"),
         }
     }
 
@@ -170,6 +174,25 @@ impl Connection {
             tracing::debug!(peer = %self.peer, %error, "connection failed");
         }
     }
+}
+
+/// Performs the TLS handshake. Returns `None` if there is nothing more to serve, because the client used plain
+/// HTTP and was redirected, or because it was an ACME CA validating a challenge certificate.
+async fn handshake(
+    socket: TcpStream,
+    acceptor: TlsAcceptor,
+) -> std::io::Result<Option<TlsStream<TcpStream>>> {
+    if redirect::is_plain_http(&socket).await {
+        let service = service_fn(|request: Request<Incoming>| {
+            std::future::ready(Ok::<_, Infallible>(redirect::to_https(&request)))
+        });
+        let connection =
+            http_builder(HANDSHAKE_TIMEOUT).keep_alive(false).serve_connection(TokioIo::new(socket), service);
+        return connection.await.map(|()| None).map_err(std::io::Error::other);
+    }
+    let stream = acceptor.accept(socket).await?;
+    let is_challenge = stream.get_ref().1.alpn_protocol() == Some(ACME_ALPN_PROTOCOL);
+    Ok((!is_challenge).then_some(stream))
 }
 
 /// Waits for a reason to close a connection, and returns the first one.

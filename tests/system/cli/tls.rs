@@ -5,6 +5,8 @@ mod acme;
 use crate::support::process::{self, ProcessOutput, on_terminal, signal};
 use crate::support::server::{PASSWORD, TestEnv};
 use crate::support::{eventually, free_port, missing_requirement, skip};
+use std::io::Write;
+use std::net::TcpStream;
 
 fn make_certificate(env: &TestEnv, name: &str) {
     let cert = env.path("cert.pem");
@@ -61,6 +63,21 @@ fn self_signed_server_is_trusted_by_its_fingerprint() {
         assert!(server.stop().success());
     }
     assert_eq!(fingerprints[0], fingerprints[1], "the certificate is generated only once");
+}
+
+#[test]
+fn plain_http_on_the_tls_port_is_redirected() {
+    let env = TestEnv::new().with_args(&["--tls-self-signed"]);
+    let server = env.start();
+    let address = server.address();
+    let mut stream = TcpStream::connect(address).expect("the client connects");
+    write!(stream, "GET /p/home?a=b HTTP/1.1\r\nHost: {address}\r\n\r\n").expect("the request is sent");
+    let response = std::io::read_to_string(stream).expect("the response is read");
+    assert!(response.starts_with("HTTP/1.1 307"), "{response}");
+    assert!(response.contains(&format!("location: https://{address}/p/home?a=b\r\n")), "{response}");
+    let login = env.run(&["login", &format!("http://{address}")], 60);
+    assert!(login.stderr.contains("does not use plain HTTP"), "{login}");
+    assert!(server.stop().success());
 }
 
 #[test]

@@ -1,12 +1,13 @@
 //! TLS with a certificate that is loaded from files and reloaded on SIGHUP. `self_signed` generates a
 //! certificate. `acme` obtains one from a CA and renews it, and `challenges` responds to the CA's validation.
-//! `validity` reads a certificate's validity period.
+//! `validity` reads a certificate's validity period, and `redirect` sends plain HTTP clients to HTTPS.
 //!
 //! The crypto provider is ring, which has much less C code to build than aws-lc-rs. It is passed explicitly,
 //! so no process-wide provider is needed.
 
 pub mod acme;
 pub(crate) mod challenges;
+pub(crate) mod redirect;
 pub mod self_signed;
 pub(crate) mod validity;
 
