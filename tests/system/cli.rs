@@ -1,6 +1,7 @@
 //! Tests the command line as users run it: each command with a running server and, where that makes sense,
 //! without one.
 
+mod address;
 mod auth;
 mod background;
 mod browser;

@@ -2,6 +2,7 @@
 
 use super::sd_notify;
 use crate::actor;
+use crate::address::{ServerAddress, network_ip};
 use crate::config::paths::SERVICE_DATA;
 use crate::config::server::ServerSettings;
 use crate::health::Health;
@@ -14,7 +15,7 @@ use larder_dav::DavService;
 use larder_device_api::DeviceApi;
 use larder_drive::Drive;
 use larder_http::MemoryBudget;
-use larder_rest_api::{HealthSource, Rest, RestDeps};
+use larder_rest_api::{HealthSource, NetworkUrlSource, Rest, RestDeps};
 use larder_server::auth::basic::Auth;
 use larder_server::auth::rate_limit::RateLimiter;
 use larder_server::bandwidth::limit_table::LimitTable;
@@ -46,8 +47,8 @@ const BACKLOG: u32 = 4096;
 
 /// A listening socket that is not being served yet, and the services that will handle its requests.
 pub struct HttpServer {
-    /// The WebDAV URL of the `home` project.
-    pub url: String,
+    /// The address that the server listens on.
+    pub address: ServerAddress,
     /// The bound socket.
     pub listener: TcpListener,
     /// Certificate and key, for TLS.
@@ -103,8 +104,6 @@ impl HttpServer {
         let tls = metrics.tls.clone();
         let listener = socket.listen(BACKLOG).map_err(|e| listen_error(http.listen, e))?;
         let address = listener.local_addr().map_err(|e| Error::io("listener address", e))?;
-        let scheme = if tls.is_some() { "https" } else { "http" };
-        let url = format!("{scheme}://{}/dav/home/", reachable_host_port(address));
         let public_url = http.public_url.as_ref().map(ToString::to_string).unwrap_or_default();
         let oidc_provider_name = http.provider.as_ref().map(|provider| provider.label.clone());
         let settings = ServicesSettings {
@@ -132,8 +131,8 @@ impl HttpServer {
         let health = Arc::new(Health::new(metrics.opened.clone(), counters.clone(), tls.clone(), notifier));
         let guard = Arc::new(guard(http, address, tls.is_some()));
         let api = Api::new(services.clone(), ApiSettings { budget, ..ApiSettings::new(random) })?;
-        let deps = RestDeps { user_limiter, health: Some(health_source(&health)), rooms: http.rooms.clone() };
-        let rest = Rest::new(api.clone(), deps);
+        let address = ServerAddress::new(address, http.certificate.as_ref());
+        let rest = Rest::new(api.clone(), RestDeps { user_limiter, ..rest_deps(http, &health, address) });
         let http_metrics = HttpMetrics::new(&counters, limiter.root(), rest.rooms());
         let metrics = Arc::new(Metrics { http: Some(http_metrics), ..metrics });
         let page_source = metrics.clone();
@@ -164,7 +163,7 @@ impl HttpServer {
         };
         let renewal = renewal(http, tls.as_ref(), metrics.opened.data());
         Ok(Self {
-            url,
+            address,
             listener,
             tls,
             renewal,
@@ -205,10 +204,15 @@ fn thumbnails(services: &Arc<Services>, folder: PathBuf) -> Arc<Thumbnails> {
     Arc::new(Thumbnails::new(folder, Box::new(SecretCipher(services.clone()))))
 }
 
-/// Wraps the health monitor for use by the REST API.
-fn health_source(health: &Arc<Health>) -> HealthSource {
+/// Returns what the REST API needs to know about this server.
+fn rest_deps(http: &ServerSettings, health: &Arc<Health>, address: ServerAddress) -> RestDeps {
     let health = health.clone();
-    HealthSource::new(move || health.report_with_space())
+    RestDeps {
+        health: Some(HealthSource::new(move || health.report_with_space())),
+        network_url: Some(NetworkUrlSource(Arc::new(move || address.network_url()))),
+        rooms: http.rooms.clone(),
+        ..RestDeps::default()
+    }
 }
 
 /// Returns the routes for OpenID login. The router is empty if no provider is configured.
@@ -253,7 +257,7 @@ fn renewal(http: &ServerSettings, tls: Option<&Arc<Tls>>, data: &Path) -> Option
 
 /// Returns every host name and IP address that the server knows itself by.
 fn known_names(http: &ServerSettings) -> Vec<String> {
-    let listen = Some(http.listen.ip()).filter(|ip| !ip.is_unspecified());
+    let listen = Some(http.listen.ip()).filter(|ip| !ip.is_unspecified()).or_else(|| network_ip(http.listen));
     let public_host = http.public_url.as_ref().map(|url| url.host().host().trim_matches(['[', ']']));
     let names = [Some(actor::host_name()), listen.map(|ip| ip.to_string()), public_host.map(str::to_owned)];
     names.into_iter().flatten().collect()
@@ -289,25 +293,9 @@ fn listen_error(address: SocketAddr, error: io::Error) -> Error {
     Error::new(kind, format!("cannot listen on {address}")).with_source(error).with_hint(hint)
 }
 
-/// Returns the `host:port` to use in URLs. If the server listens on all interfaces, the host is this
-/// machine's name.
-fn reachable_host_port(address: SocketAddr) -> String {
-    if address.ip().is_unspecified() {
-        format!("{}:{}", actor::host_name(), address.port())
-    } else {
-        address.to_string()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn urls_use_a_reachable_host() {
-        assert_eq!(reachable_host_port(([127, 0, 0, 1], 4918).into()), "127.0.0.1:4918");
-        assert_eq!(reachable_host_port(([0, 0, 0, 0], 80).into()), format!("{}:80", actor::host_name()));
-    }
 
     #[test]
     fn each_listen_error_has_a_hint() {

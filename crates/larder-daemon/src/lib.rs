@@ -14,6 +14,7 @@
 //! Start reading at [`run`], which starts the components and shuts them down in the right order. From there:
 //!
 //! - [`http_server`] assembles the HTTP services, and [`drive`] opens and mounts the drive.
+//! - [`address`] finds the URL at which other machines reach the server, and [`qr`] shows it to phones.
 //! - [`control`] is the control socket, including its client.
 //! - [`remote`] is the device side: logins, and keeping a mirror in sync with its server.
 //! - [`backup`] sets up backups and restores from them, and [`cluster`] runs a server in a high-availability
@@ -49,6 +50,7 @@
 //! ```
 
 pub mod actor;
+pub mod address;
 #[cfg(target_env = "gnu")]
 mod allocator;
 pub mod background;
@@ -65,6 +67,7 @@ mod maintenance;
 mod metrics;
 pub mod notify;
 pub mod process;
+pub mod qr;
 pub mod random;
 pub mod ready;
 pub mod remote;

@@ -2,11 +2,11 @@
 //!
 //! The systemd status must not contain the password, because any user can read it with `systemctl status`.
 
-use super::{background, sd_notify};
+use super::{background, qr, sd_notify};
 use crate::config::backup_record::{DriveBackup, KEY_FILE};
 use crate::time::to_local;
 use larder_core::{Result, hex};
-use larder_server::proxy::public_url::unqualified_name_warning;
+use larder_server::proxy::public_url::{is_loopback_url, unqualified_name_warning};
 use serde_json::json;
 use std::io::{IsTerminal, Write};
 use std::os::unix::process::CommandExt;
@@ -50,6 +50,10 @@ impl Ready {
     /// Prints the startup message, notifies systemd, and detaches a background process from its parent. When
     /// a server is first started on a desktop, also opens the web app.
     pub fn announce(&self, as_json: bool) -> Result<()> {
+        // The stdout of a background process is a pipe to its parent, but its stderr is still the terminal.
+        if let Some(url) = self.url_for_others().filter(|_| !as_json && std::io::stderr().is_terminal()) {
+            let _ = write!(std::io::stderr(), "Scan to open {url}/ on a phone:\n{}", qr::render(url));
+        }
         let lines = if as_json {
             vec![self.json().to_string()]
         } else {
@@ -160,20 +164,28 @@ impl Ready {
         lines
     }
 
-    /// Returns the web app's URL on this machine, without a trailing slash.
+    /// Returns the web app's URL, without a trailing slash.
     fn app_url(&self) -> Option<&str> {
         self.url.as_ref()?.split("/dav/").next()
     }
 
+    /// Returns the URL at which other machines reach the server, if they can.
+    fn url_for_others(&self) -> Option<&str> {
+        self.public_url.as_deref().or(self.app_url()).filter(|url| !is_loopback_url(url))
+    }
+
     /// Returns a hint on how other machines can access the files.
     fn remote_access_hint(&self) -> Option<String> {
-        let own_url = self.app_url()?;
+        self.url.as_ref()?;
         let up_command =
             if self.mount.is_some() || self.mount_error.is_some() { "up" } else { "up --no-mount" };
-        Some(match &self.public_url {
+        Some(match self.url_for_others() {
             Some(url) => format!("on another Linux machine, run `larder mount {url}`"),
             None if !self.is_local_only => {
-                format!("on another Linux machine, run `larder mount {own_url}`")
+                format!(
+                    "connect this machine to a network; `{} status` then shows its URL",
+                    self.command_prefix
+                )
             }
             None if sd_notify::is_enabled() => {
                 "to allow other machines (over TLS), set `listen = \"0.0.0.0\"` in /etc/larder/larder.toml"
@@ -262,6 +274,8 @@ mod tests {
         assert!(own_url.contains("`larder up --no-mount --listen 0.0.0.0`"), "{own_url}");
         let open = Ready { url: url("drive:4918"), ..Ready::default() };
         assert!(next_steps(open).contains("`larder mount https://drive:4918`"));
+        let offline = Ready { url: url("127.0.0.1:4918"), ..Ready::default() };
+        assert!(next_steps(offline).contains("connect this machine to a network"));
         let public_url = Some("https://drive.example".to_owned());
         let proxied =
             Ready { url: url("127.0.0.1:4918"), public_url, is_local_only: true, ..Ready::default() };

@@ -138,7 +138,7 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
                 HttpServer::open(http, socket, metrics, plan.admin_password, notifier.clone())?;
             opened.services()?.audit().record_settings(&audited_settings(&plan.store, http));
             ready.generated_password = http_server.generated_password.take();
-            ready.url = Some(http_server.url.clone());
+            ready.url = Some(http_server.address.dav_url());
             ready.is_local_only = http.listen.ip().is_loopback();
             ready.public_url = http.public_url.as_ref().map(ToString::to_string);
             let metrics = http_server.metrics.clone();
@@ -162,7 +162,7 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
     let is_server = http_server.is_some();
     let socket = server::listen(&data)?;
     let deps = DaemonDeps {
-        url: ready.url.clone(),
+        address: http_server.as_ref().map(|http_server| http_server.address),
         public_url: ready.public_url.clone(),
         tls: tls.clone(),
         limiter: http_server.as_ref().map(|http_server| http_server.limiter.clone()),

@@ -131,6 +131,16 @@ fn validate_and_authorize(endpoint: &Endpoint, call: &ApiCall) -> Result<(), Fai
     endpoint.authorize(call)
 }
 
+/// A callback that returns the URL at which other machines currently reach the server, if they can.
+#[derive(Clone)]
+pub struct NetworkUrlSource(pub Arc<dyn Fn() -> Option<String> + Send + Sync>);
+
+impl std::fmt::Debug for NetworkUrlSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("NetworkUrlSource")
+    }
+}
+
 /// The dependencies and settings that the daemon supplies to the REST API.
 #[derive(Clone, Debug, Default)]
 pub struct RestDeps {
@@ -138,6 +148,8 @@ pub struct RestDeps {
     pub user_limiter: Option<UserLimitsHandle>,
     /// The source of health reports. `None` if the process does not monitor its health.
     pub health: Option<HealthSource>,
+    /// The source of the URL for other machines. `None` if the process is not listening.
+    pub network_url: Option<NetworkUrlSource>,
     /// Limits for rooms.
     pub rooms: RoomLimits,
 }

@@ -24,6 +24,9 @@ pub(crate) struct ServerDescription {
     first_run: bool,
     /// The server's public URL. Null if none is configured.
     public_url: Option<String>,
+    /// The URL at which other machines on the server's network reach it. Null if they cannot connect, and for
+    /// an anonymous client.
+    network_url: Option<String>,
     /// The user who is logged in. Null for an anonymous client.
     user: Option<String>,
 }
@@ -97,11 +100,13 @@ pub(crate) fn describe(call: &ApiCall) -> HandlerResult {
     let provider = services
         .oidc_provider_name()
         .map(|name| Provider { name: name.to_owned(), url: services.url_for(PROVIDER_LOGIN_PATH) });
+    let url_source = call.api.as_ref().and_then(|api| api.0.deps.network_url.as_ref());
     Ok(Reply::ok(&ServerDescription {
         name: "Larder".to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         provider,
         public_url: Some(services.url_for("")).filter(|url| !url.is_empty()),
+        network_url: url_source.filter(|_| call.require_caller().is_ok()).and_then(|source| source.0()),
         first_run: services.accounts().has_initial_password()?,
         user: call.require_caller().ok().map(|caller| caller.user.clone()),
     }))

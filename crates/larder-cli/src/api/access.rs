@@ -42,7 +42,7 @@ impl<'a> ProjectAccess<'a> {
     pub(super) fn url(&self) -> &str {
         match self {
             Self::Device(login) => &login.url,
-            Self::Password(password) => &password.running.url,
+            Self::Password(password) => &password.running.local_url,
         }
     }
 
@@ -93,7 +93,7 @@ impl<'a> AppPassword<'a> {
     }
 
     fn connection(&self) -> Result<ApiClient> {
-        let RunningServer { url, fingerprint, .. } = &self.running;
+        let RunningServer { local_url: url, fingerprint, .. } = &self.running;
         ApiClient::new(url, &Credentials::Token(&self.token), parse_trust_anchors(fingerprint.as_deref())?)
     }
 }

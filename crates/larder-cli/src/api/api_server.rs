@@ -20,7 +20,7 @@ use larder_daemon::signals::{BlockingSignals, WakeReason};
 use larder_drive::maintenance::TaskProgress;
 use larder_rest_api::{Login, RestCall};
 use larder_rest_proto::{ListPage, Project};
-use larder_server::proxy::public_url::{is_this_machine, unqualified_name_warning};
+use larder_server::proxy::public_url::{is_loopback_url, unqualified_name_warning};
 use larder_services::ADMIN;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -63,7 +63,10 @@ pub struct ApiServer {
 
 /// The running server of the local drive.
 pub struct RunningServer {
+    /// The URL to show to users.
     pub url: String,
+    /// The URL to connect to from this machine.
+    pub local_url: String,
     /// The server's public URL, if the operator has configured one.
     pub public_url: Option<String>,
     /// The fingerprint of its certificate, if it uses TLS.
@@ -112,8 +115,7 @@ enum ServerLocation {
 /// Returns a warning if people on other machines may be unable to open `link`.
 pub(super) fn link_warning(link: &str) -> Option<&'static str> {
     let note = "this link only works on this machine; to share it, run `larder up --listen 0.0.0.0`";
-    let address: http::Uri = link.parse().ok()?;
-    if is_this_machine(address.host()?) { Some(note) } else { unqualified_name_warning(link) }
+    if is_loopback_url(link) { Some(note) } else { unqualified_name_warning(link) }
 }
 
 impl CliContext {
@@ -263,9 +265,25 @@ impl ApiServer {
     /// Returns the running server of the local drive, if any.
     pub fn running(&self) -> Option<RunningServer> {
         let ServerLocation::Local(store) = &self.location else { return None };
-        let StatusResponse { url, public_url, fingerprint, .. } = client::status(store).ok()??;
+        let StatusResponse { url, local_url, public_url, fingerprint, .. } = client::status(store).ok()??;
         let url = url?.strip_suffix("/dav/home/")?.to_owned();
-        Some(RunningServer { url, public_url, fingerprint })
+        let local_url = local_url.unwrap_or_else(|| url.clone());
+        Some(RunningServer { url, local_url, public_url, fingerprint })
+    }
+
+    /// Returns the URL that links for other people start with, or `None` if the local drive has no running
+    /// server. This is a loopback URL only if the server has no other.
+    pub fn url_for_others(&self) -> Option<String> {
+        let Some(login) = self.login() else {
+            return self.running().map(|running| running.public_url.unwrap_or(running.url));
+        };
+        if is_loopback_url(&login.url)
+            && let Ok(server) = self.request("GET", "/api/server", None)
+            && let Some(url) = server["public_url"].as_str().or(server["network_url"].as_str())
+        {
+            return Some(url.to_owned());
+        }
+        Some(login.url.clone())
     }
 
     /// Makes a relative `link` in `created` absolute by prepending the server's URL.
@@ -274,8 +292,7 @@ impl ApiServer {
     /// Returns a warning if people on other machines may be unable to open the link.
     pub fn make_link_absolute(&self, created: &mut Value) -> Option<&'static str> {
         let link = created["link"].as_str().filter(|link| link.starts_with('/'))?;
-        let url = self.login().map(|server| server.url.clone()).or_else(|| Some(self.running()?.url))?;
-        let link = url + link;
+        let link = self.url_for_others()? + link;
         let note = link_warning(&link);
         created["link"] = Value::String(link);
         note

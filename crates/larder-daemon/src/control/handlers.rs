@@ -10,6 +10,7 @@ use super::rules::{RulesEditor, RulesResponse};
 use super::store::{self, GcResponse, RebuildResponse, ScrubResponse};
 use super::{backup, conflicts, fetches, residency};
 use crate::actor;
+use crate::address::ServerAddress;
 use crate::config::options::MountPolicy;
 use crate::drive::mounts::Mounts;
 use crate::drive::open_drive::OpenDrive;
@@ -33,8 +34,8 @@ const FINAL_PUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The components that a long-running process has in addition to the drive.
 pub struct DaemonDeps {
-    /// The server's URL, if the process is listening.
-    pub url: Option<String>,
+    /// The server's address, if the process is listening.
+    pub address: Option<ServerAddress>,
     /// The URL at which other machines reach the server.
     pub public_url: Option<String>,
     /// The server's certificate, if it uses TLS.

@@ -41,6 +41,9 @@ pub struct StatusResponse {
     pub pid: Option<u32>,
     /// The server's URL, if the process is listening.
     pub url: Option<String>,
+    /// The URL at which commands on this machine reach the server, if the process is listening.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub local_url: Option<String>,
     /// The server's public URL, if one is configured.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub public_url: Option<String>,
@@ -270,7 +273,8 @@ impl RequestHandler {
         Ok(StatusResponse {
             running: daemon.is_some(),
             pid: daemon.map(|_| std::process::id()),
-            url: daemon.and_then(|daemon| daemon.url.clone()),
+            url: daemon.and_then(|daemon| Some(daemon.address?.dav_url())),
+            local_url: daemon.and_then(|daemon| Some(daemon.address?.local_url())),
             public_url: daemon.and_then(|daemon| daemon.public_url.clone()),
             fingerprint: tls.map(|tls| tls.fingerprint()),
             certificate_expires: certificate_expires.filter(|end| *end < Timestamp(i64::MAX)).map(rfc3339),

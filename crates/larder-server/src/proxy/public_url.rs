@@ -73,6 +73,11 @@ pub fn is_this_machine(host: &str) -> bool {
     host == "localhost" || address.is_some_and(|address| address.is_loopback())
 }
 
+/// Returns true if a URL only works on this machine.
+pub fn is_loopback_url(url: &str) -> bool {
+    url.parse::<Uri>().is_ok_and(|uri| uri.host().is_some_and(is_this_machine))
+}
+
 /// Returns a warning if the URL's host is an unqualified name, which other networks may be unable to resolve.
 pub fn unqualified_name_warning(url: &str) -> Option<&'static str> {
     let uri: http::Uri = url.parse().ok()?;

@@ -8,17 +8,12 @@ use super::super::api_server::{ApiServer, RunningServer};
 use larder_client::room::RoomCode;
 use larder_client::{ApiClient, Credentials, UntrustedCertificate};
 use larder_core::{Error, Result, hex};
-use larder_daemon::actor::host_name;
 use larder_daemon::remote::certificates::parse_trust_anchors;
 use larder_daemon::remote::credentials::{RegisteredServer, parse_server_url};
 use larder_server::tls::FINGERPRINT_PREFIX;
-use qrcodegen::{QrCode, QrCodeEcc};
-use std::net::UdpSocket;
 
 /// The query parameter that carries the certificate fingerprint.
 const CERTIFICATE_PARAM: &str = "certificate=";
-/// Width of a QR code's quiet zone, in modules. The standard asks for four, but two are enough on a screen.
-const QUIET_ZONE: i32 = 2;
 
 /// The server that a room link points to.
 #[derive(Debug, PartialEq, Eq)]
@@ -71,21 +66,17 @@ impl RoomServer {
     /// # Errors
     /// `Unavailable` if no server is running for the local drive.
     pub(super) fn for_sender(server: &ApiServer) -> Result<Self> {
-        let digits = |text: Option<&str>| Some(text?.strip_prefix(FINGERPRINT_PREFIX)?.replace(':', ""));
-        if let Some(RegisteredServer { url, ca, .. }) = server.login() {
-            return Ok(Self { url: url.clone(), fingerprint: digits(ca.as_deref()), is_guest: false });
-        }
-        let RunningServer { url, public_url, fingerprint } = running(server)?;
-        let fingerprint = digits(fingerprint.as_deref());
-        Ok(match public_url {
-            // A proxy may present a different certificate at the public URL.
-            Some(url) => {
-                let fingerprint = fingerprint
-                    .filter(|own_fingerprint| untrusted_fingerprint(&url).as_ref() == Some(own_fingerprint));
-                Self { url, fingerprint, is_guest: false }
-            }
-            None => Self { url: with_ip_address(url), fingerprint, is_guest: false },
-        })
+        let (direct_url, trusted) = match server.login() {
+            Some(RegisteredServer { url, ca, .. }) => (url.clone(), ca.clone()),
+            None => running(server).map(|running| (running.url, running.fingerprint))?,
+        };
+        let url = server.url_for_others().unwrap_or_else(|| direct_url.clone());
+        let fingerprint =
+            trusted.and_then(|text| Some(text.strip_prefix(FINGERPRINT_PREFIX)?.replace(':', "")));
+        // A proxy may present a different certificate at the public URL.
+        let fingerprint =
+            fingerprint.filter(|own| url == direct_url || untrusted_fingerprint(&url).as_ref() == Some(own));
+        Ok(Self { url, fingerprint, is_guest: false })
     }
 
     pub(super) fn link(&self, code: &RoomCode) -> String {
@@ -111,12 +102,12 @@ impl RoomServer {
     /// # Errors
     /// `Unavailable` if no server is running for the local drive.
     pub(super) fn for_receiver(server: &ApiServer) -> Result<Self> {
-        if server.login().is_some() {
-            return Self::for_sender(server);
+        if let Some(login) = server.login() {
+            return Ok(Self { url: login.url.clone(), fingerprint: None, is_guest: false });
         }
-        let RunningServer { url, fingerprint, .. } = running(server)?;
+        let RunningServer { local_url, fingerprint, .. } = running(server)?;
         Ok(Self {
-            url,
+            url: local_url,
             fingerprint: fingerprint.map(|text| text.replace(FINGERPRINT_PREFIX, "")),
             is_guest: true,
         })
@@ -134,40 +125,6 @@ fn untrusted_fingerprint(url: &str) -> Option<String> {
     let client = ApiClient::new(url, &Credentials::Guest, Vec::new()).ok()?;
     let error = client.json::<serde_json::Value>(http::Method::GET, "/status.php", Vec::new()).err()?;
     UntrustedCertificate::from_error(&error).map(|presented| hex::encode(&presented.fingerprint))
-}
-
-/// Replaces this machine's hostname in `url` with its IP address, because phones cannot resolve the hostname.
-fn with_ip_address(url: String) -> String {
-    let local = UdpSocket::bind("0.0.0.0:0").and_then(|socket| {
-        // Connecting a UDP socket only selects a route and sends nothing. The address is from RFC 5737.
-        socket.connect("192.0.2.1:9")?;
-        socket.local_addr()
-    });
-    let name = host_name();
-    match local {
-        Ok(local) if !name.contains('.') => {
-            url.replace(&format!("://{name}:"), &format!("://{}:", local.ip()))
-        }
-        _ => url,
-    }
-}
-
-/// Renders `link` as a QR code for the terminal: black on white, with two modules per character.
-pub(super) fn qr_code(link: &str) -> String {
-    let Ok(code) = QrCode::encode_text(link, QrCodeEcc::Low) else { return String::new() };
-    let coordinates = -QUIET_ZONE..code.size() + QUIET_ZONE;
-    let mut text = "\n".to_owned();
-    for y in coordinates.clone().step_by(2) {
-        text += "  \x1b[38;5;16;48;5;231m";
-        text.extend(coordinates.clone().map(|x| match (code.get_module(x, y), code.get_module(x, y + 1)) {
-            (true, true) => '█',
-            (true, false) => '▀',
-            (false, true) => '▄',
-            (false, false) => ' ',
-        }));
-        text += "\x1b[0m\n";
-    }
-    text + "\n"
 }
 
 #[cfg(test)]

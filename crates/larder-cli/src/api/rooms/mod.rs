@@ -22,7 +22,7 @@ use larder_core::{Error, ErrorCode, Result};
 use larder_daemon::actor;
 use larder_daemon::clock::tick;
 use larder_daemon::config::paths::config_directory;
-use larder_daemon::random;
+use larder_daemon::{qr, random};
 use larder_rest_proto::RoomTransfer;
 use link::RoomServer;
 use serde_json::json;
@@ -131,7 +131,7 @@ impl RoomSession<'_> {
                 });
                 self.context.print(&text, &value);
                 if !self.context.options.json && std::io::stdout().is_terminal() {
-                    output::print(&link::qr_code(&code.link(&self.server.url, "")));
+                    output::print(&qr::render(&code.link(&self.server.url, "")));
                 }
             }
             RoomEvent::Proposed { other, user, offer } => {

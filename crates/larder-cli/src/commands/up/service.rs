@@ -126,11 +126,10 @@ fn save_notify(notify: &str) -> Result<()> {
     std::fs::write(ENVIRONMENT_FILE, format!("LARDER_NOTIFY=\"{value}\"\n{other_lines}")).map_err(io_error)
 }
 
-/// Returns the URL of the running service, which is also the prefix of the links it creates.
+/// Returns the running service's URL for this machine, which stays the same when the network changes.
 fn service_url(context: &CliContext) -> Option<String> {
     let store = context.store_in(Some(SERVICE_DATA.into())).ok()?;
-    let url = client::status(&store).ok()??.url?;
-    url.strip_suffix("/dav/home/").map(str::to_owned)
+    client::status(&store).ok()??.local_url
 }
 
 /// Returns the data directory of the user who runs sudo.
