@@ -106,6 +106,7 @@ enum Command {
 #[expect(clippy::large_enum_variant, reason = "a process has one command")]
 enum EverydayCommand {
     Up(UpArgs),
+    #[command(alias = "down")]
     Stop(StopArgs),
     Login(LoginArgs),
     Logout(LogoutArgs),
@@ -316,7 +317,7 @@ mod tests {
 
     #[test]
     fn everyday_commands_are_not_under_admin() {
-        for command in ["logout https://host", "password", "rules", "push"] {
+        for command in ["logout https://host", "down", "password", "rules", "push"] {
             assert!(parse(&format!("larder {command}")).is_ok(), "{command}");
             assert!(parse(&format!("larder admin {command}")).is_err(), "{command}");
         }

@@ -21,6 +21,7 @@ use larder_drive::{Stoppable, Worker};
 use larder_server::listener::HttpListener;
 use larder_server::tls::{CertificateSource, Tls};
 use larder_sync::{PublishSettings, UnsentFiles};
+use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -40,6 +41,8 @@ const MOUNT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// be fetched. If the data does not arrive, the changes are still saved, in a file next to the original.
 /// Together with the wait for applications that are using the mount, this takes less than 5 s.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a shutdown waits for running requests before it tells the user.
+const WAIT_NOTICE_DELAY: Duration = Duration::from_millis(500);
 /// How long running commands get to finish at shutdown.
 const COMMANDS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum time that a finished command gets to send its response at shutdown.
@@ -270,7 +273,7 @@ impl Tasks {
         // Only fails if no task is listening anymore.
         let _ = stop.send(true);
         if let Some(http) = http {
-            let _ = http.await;
+            finish_requests(http).await;
         }
         let unmount = move || {
             // Saving uncommitted changes may need data that only the server has.
@@ -313,6 +316,24 @@ impl Tasks {
         }
         unmounted.unwrap_or_else(|_| Err(Error::internal("unmounting failed")))
     }
+}
+
+/// Waits for the HTTP server to stop. If that takes a while, lets a user at a terminal abort its requests.
+async fn finish_requests(mut http: JoinHandle<()>) {
+    if tokio::time::timeout(WAIT_NOTICE_DELAY, &mut http).await.is_ok() {
+        return;
+    }
+    if std::io::stderr().is_terminal()
+        && let Ok(mut signals) = Signals::listen()
+    {
+        let _ = writeln!(std::io::stderr(), "Finishing running requests. Press Ctrl-C again to stop now.");
+        tokio::select! {
+            _ = &mut http => return,
+            () = signals.wait_for_stop() => tracing::warn!("requests aborted by the user"),
+        }
+        http.abort();
+    }
+    let _ = http.await;
 }
 
 async fn watchdog(period: Duration, handler: Arc<RequestHandler>) {

@@ -22,7 +22,7 @@ use std::any::Any;
 use std::ffi::OsStr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// A kernel request that has not been replied to yet.
@@ -38,6 +38,8 @@ pub(crate) struct Operation {
     clock: Clock,
     /// Arrival time on the monotonic clock.
     arrived_at: Duration,
+    /// See [`View::is_disconnected`].
+    is_disconnected: Arc<AtomicBool>,
 }
 
 impl Operation {
@@ -56,10 +58,21 @@ impl Operation {
         tracing::debug_span!("request", op, ino, user, pid).entered()
     }
 
+    /// Runs `work` unless the mount is disconnected. Files can still be closed, which releases their locks.
+    fn while_connected<R>(&self, work: impl FnOnce() -> FuseResult<R>) -> FuseResult<R> {
+        let is_rejected = || self.op != Op::Release && self.is_disconnected.load(Ordering::SeqCst);
+        if is_rejected() {
+            return Err(Errno::ENOTCONN.into());
+        }
+        let outcome = work();
+        // A write that may have missed the final commit must not be acknowledged.
+        if is_rejected() { Err(Errno::ENOTCONN.into()) } else { outcome }
+    }
+
     /// Runs the first part of a request that [`Operation::run`] completes later. A panic becomes an error.
     fn begin<R>(&self, work: impl FnOnce() -> FuseResult<R>) -> FuseResult<R> {
         let _span = self.span();
-        catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
+        catch_unwind(AssertUnwindSafe(|| self.while_connected(work))).unwrap_or_else(|panic| {
             Err(Error::internal(format!("panicked: {}", panic_message(&*panic))).into())
         })
     }
@@ -70,7 +83,7 @@ impl Operation {
         let op = self.op.name();
         let ino = self.ino;
         let pid = self.pid;
-        let outcome = catch_unwind(AssertUnwindSafe(work));
+        let outcome = catch_unwind(AssertUnwindSafe(|| self.while_connected(work)));
         let counts = self.requests.counts_for(self.op);
         let now = self.clock.monotonic();
         counts.durations.record(now.saturating_sub(self.arrived_at));
@@ -132,7 +145,8 @@ impl Dispatcher {
         self.readers.begin();
         let arrived_at = clock.monotonic();
         let user = req.uid().unwrap_or(u32::MAX);
-        Operation { op, ino: ino.0, user, pid: req.pid(), requests, clock, arrived_at }
+        let is_disconnected = self.view.is_disconnected.clone();
+        Operation { op, ino: ino.0, user, pid: req.pid(), requests, clock, arrived_at, is_disconnected }
     }
 
     /// Records that the kernel forgot an inode. This request has no reply.
@@ -343,11 +357,35 @@ mod tests {
         let metrics = requests.clone();
         let test_clock = clock.clone();
         let arrived_at = clock.monotonic();
+        let is_disconnected = Arc::default();
         (
-            Operation { op: Op::Read, ino: 7, user: 1000, pid: 42, requests, clock, arrived_at },
+            Operation {
+                op: Op::Read,
+                ino: 7,
+                user: 1000,
+                pid: 42,
+                requests,
+                clock,
+                arrived_at,
+                is_disconnected,
+            },
             metrics,
             test_clock,
         )
+    }
+
+    #[test]
+    fn nothing_is_acknowledged_after_a_disconnect() {
+        let (running, ..) = read();
+        let is_disconnected = running.is_disconnected.clone();
+        let work = || {
+            is_disconnected.store(true, Ordering::SeqCst);
+            Ok(())
+        };
+        assert_eq!(running.run(work), Err(Errno::ENOTCONN));
+        let (later, ..) = read();
+        later.is_disconnected.store(true, Ordering::SeqCst);
+        assert_eq!(later.run(|| -> FuseResult<()> { panic!("must not run") }), Err(Errno::ENOTCONN));
     }
 
     #[test]
@@ -364,7 +402,17 @@ mod tests {
         let next = || {
             requests.begin();
             let (requests, clock, arrived_at) = (requests.clone(), clock.clone(), clock.monotonic());
-            Operation { op: Op::Read, ino: 7, user: 1000, pid: 42, requests, clock, arrived_at }
+            let is_disconnected = Arc::default();
+            Operation {
+                op: Op::Read,
+                ino: 7,
+                user: 1000,
+                pid: 42,
+                requests,
+                clock,
+                arrived_at,
+                is_disconnected,
+            }
         };
         let work = || -> FuseResult<()> { Err(Error::unavailable("the server is silent").into()) };
         let log = capture_logs(Level::WARN, || {

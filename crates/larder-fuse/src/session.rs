@@ -17,18 +17,21 @@ use crate::threads::request_readers::RequestReaders;
 use crate::view::View;
 use fuser::Session;
 use larder_core::{Error, Result};
-use larder_drive::{CommitEvent, Drive, Subscription};
+use larder_drive::{CommitEvent, Drive, InodeTarget, Subscription};
 use larder_store::Catalog;
 use parking_lot::{Condvar, Mutex};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Grace period for processes still using a mount when it is unmounted, after which their requests are
-/// aborted. The whole shutdown has to finish within 5 s.
+/// Grace period for processes that have files open in a mount when it is unmounted, after which their requests
+/// are aborted. The whole shutdown has to finish within 5 s.
 const BUSY_GRACE_PERIOD: Duration = Duration::from_secs(2);
+/// The grace period if no file is open, for example if a shell merely has its working directory in the mount.
+const IDLE_GRACE_PERIOD: Duration = Duration::from_millis(200);
 /// How long to wait for the threads to exit after the connection is aborted.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a commit from another frontend waits for the kernel to be notified of names and attributes, and
@@ -309,7 +312,7 @@ impl FuseMount {
     }
 
     /// Unmounts, and commits everything that was written. If processes still use the mount, it disappears at
-    /// once, and their requests fail after 2 s.
+    /// once, and their requests fail after at most 2 s.
     pub fn unmount(mut self) -> Result<()> {
         self.shut_down()
     }
@@ -324,7 +327,11 @@ impl FuseMount {
         if let Some(supervisor) = &self.supervisor {
             supervisor.shut_down();
         }
-        if self.closed.wait(Some(Duration::ZERO)) || self.closed.wait(Some(ABORT_TIMEOUT)) {
+        if self.view.is_disconnected.load(Ordering::SeqCst) {
+            // The threads stay until the last process leaves the mount, or this process exits. It cannot exit
+            // while a thread is notifying the kernel.
+            self.view.invalidator.flush(ABORT_TIMEOUT);
+        } else if self.closed.wait(Some(Duration::ZERO)) || self.closed.wait(Some(ABORT_TIMEOUT)) {
             let pools = [&self.view.names_pool, &self.view.content_pool];
             let pooled = pools.into_iter().flat_map(|pool| pool.take_threads());
             for thread in self.threads.drain(..).chain(pooled) {
@@ -353,10 +360,21 @@ impl FuseMount {
                 }
             }
         }
-        if !self.closed.wait(Some(BUSY_GRACE_PERIOD))
-            && let Some(abort_file) = abort_file
-        {
+        let open_inodes = self.view.invalidator.open_inodes();
+        let grace_period = if open_inodes.is_empty() { IDLE_GRACE_PERIOD } else { BUSY_GRACE_PERIOD };
+        for inode in open_inodes {
+            // Dropping a file's pages makes the kernel send the changes that were made through mmap(2).
+            if let InodeTarget::Current(id) = self.view.mount.inodes().find(inode) {
+                self.view.invalidator.pages.push(id);
+            }
+        }
+        if self.closed.wait(Some(grace_period)) {
+            return;
+        }
+        if let Some(abort_file) = abort_file {
             abort_file.abort();
+        } else if !self.is_passed() {
+            self.view.is_disconnected.store(true, Ordering::SeqCst);
         }
     }
 }

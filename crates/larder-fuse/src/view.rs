@@ -40,6 +40,8 @@ pub(crate) struct View {
     /// Threads whose last open was rejected because the content had been replaced.
     pub(crate) rejected_threads: Mutex<HashSet<u32>>,
     pub(crate) requests: Arc<RequestMetrics>,
+    /// True if requests fail as if the connection had been aborted, which this process was not allowed to do.
+    pub(crate) is_disconnected: Arc<AtomicBool>,
     pub(crate) owners: Owners,
     /// See [`FuseOptions::allow_idmap`].
     pub(crate) allows_idmap: bool,
@@ -71,6 +73,7 @@ impl View {
             running_executables,
             rejected_threads: Mutex::default(),
             requests: options.requests.clone(),
+            is_disconnected: Arc::default(),
             owners: Owners::from_options(options),
             allows_idmap: options.allow_idmap,
             command: options.command,

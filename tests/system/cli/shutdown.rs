@@ -1,8 +1,8 @@
 //! Tests a clean shutdown: requests are not cut off, no data is lost, and nothing is left to repair.
 
 use crate::support::http;
-use crate::support::process::signal;
-use crate::support::server::{Server, TestEnv};
+use crate::support::process::{on_terminal, signal};
+use crate::support::server::{LineProcess, Server, TestEnv};
 use crate::support::{eventually, missing_requirement, skip};
 use larder_testkit::load::retry_if_too_slow;
 use std::io::{BufReader, Write};
@@ -108,4 +108,25 @@ fn running_uploads_and_unsynced_writes_survive_shutdown() {
         assert!(server.stop().success());
     }
     env.assert_no_panic();
+}
+
+#[test]
+fn second_ctrl_c_aborts_running_requests() {
+    if let Some(why) = missing_requirement(false, &["script"]) {
+        return skip(&why);
+    }
+    let env = TestEnv::new();
+    let up = env.command(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--json"]);
+    let terminal = LineProcess::start(&mut on_terminal(&up));
+    let ready: serde_json::Value = serde_json::from_str(&terminal.line(60)).expect("the line is JSON");
+    let pid = ready["pid"].as_i64().expect("there is a process id") as i32;
+    let host = ready["app"].as_str().expect("there is a URL").trim_start_matches("http://");
+    let mut stalled = TcpStream::connect(host).expect("the client connects");
+    write!(stalled, "PUT /dav/home/a HTTP/1.1\r\nHost: {host}\r\nContent-Length: 9\r\n\r\n")
+        .expect("the head is sent");
+    signal(pid, libc::SIGINT);
+    assert!(terminal.line(60).contains("Press Ctrl-C again"));
+    signal(pid, libc::SIGINT);
+    assert!(terminal.line(60).contains("requests aborted by the user"));
+    assert!(terminal.exit_status().success());
 }

@@ -167,6 +167,56 @@ fn can_mount_as_other_users() -> bool {
     reason.map(|reason| skip(&reason)).is_none()
 }
 
+/// Changes one file through mmap and appends to another, without closing or syncing either. Once a write
+/// fails, prints the number of bytes that were acknowledged, and stays in the mount.
+const BUSY_SCRIPT: &str = r#"
+import mmap, os, signal, sys
+os.chdir(sys.argv[1])
+mapped, appended = (os.open(name, os.O_CREAT | os.O_RDWR, 0o644) for name in ("mapped", "appended"))
+os.write(mapped, b"old")
+memory = mmap.mmap(mapped, 3)
+memory[:] = b"new"
+written = os.write(appended, b"x")
+print("writing", flush=True)
+try:
+    while True:
+        written += os.write(appended, b"x")
+except OSError:
+    print(written, flush=True)
+signal.pause()
+"#;
+
+#[test]
+fn busy_mount_neither_delays_shutdown_nor_loses_writes() {
+    if !can_mount_as_other_users() {
+        return;
+    }
+    // Only root can abort a connection on a machine where `fusectl` is not mounted, such as a container.
+    for user in [NOBODY, 0] {
+        let mounter = Mounter::new(user);
+        let mount_point = mounter.env.mount_point();
+        let server = mounter.start();
+        let mut python = mounter.command(Path::new("/usr/bin/python3"));
+        let writer = LineProcess::start(python.args(["-c", BUSY_SCRIPT]).arg(&mount_point));
+        assert_eq!(writer.line(60), "writing");
+        signal(server.id(), libc::SIGINT);
+        assert!(server.exit_status().success());
+        assert_eq!(fs::read_to_string(mounter.env.path("log")).expect("the log is read"), "");
+        let acknowledged_bytes: usize = writer.line(60).parse().expect("the line is a number");
+
+        let server = mounter.start();
+        let read = |name: &str| {
+            support::process::run(mounter.command(Path::new("cat")).arg(mount_point.join(name)), 60)
+                .ok()
+                .stdout
+        };
+        assert_eq!(read("mapped"), "new");
+        assert!(read("appended").len() >= acknowledged_bytes);
+        signal(server.id(), libc::SIGTERM);
+        assert!(server.exit_status().success());
+    }
+}
+
 #[test]
 fn root_mount_never_exposes_the_underlying_folder_after_a_crash() {
     if can_mount_as_other_users() {

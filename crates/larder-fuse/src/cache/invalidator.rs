@@ -186,6 +186,11 @@ impl Invalidator {
         self.state.lock().open.remove(&inode);
     }
 
+    /// Returns the inodes of the files that processes have open or mapped.
+    pub(crate) fn open_inodes(&self) -> Vec<Inode> {
+        self.state.lock().open.keys().copied().collect()
+    }
+
     /// Returns true if a process has `inode` open.
     pub(crate) fn is_open(&self, inode: Inode) -> bool {
         self.state.lock().open.contains(&inode)
