@@ -4,7 +4,7 @@
 //! current permissions, limited by its own scope.
 
 use crate::access::Access;
-use crate::callers::{Caller, Callers};
+use crate::callers::{Caller, Callers, Credentials};
 use crate::records::{
     AuditEvent, LastUse, Precondition, Prepared, RecordChanges, RecordPage, Records, Scopes, Stored, Token,
     TokenKind, UnknownFields, Versioned, unknown_project,
@@ -47,6 +47,10 @@ pub struct NewToken {
 }
 
 impl NewToken {
+    /// The name of the temporary app password with which a command, such as `larder send`, connects to the
+    /// server on its own machine.
+    pub const COMMAND_NAME: &str = "larder command";
+
     /// Returns the parameters for a device token with read-write access and no expiry.
     pub fn device(name: impl Into<String>) -> Self {
         Self {
@@ -58,6 +62,13 @@ impl NewToken {
             replaces: None,
         }
     }
+}
+
+/// Returns false if the operator creates or revokes a command's temporary app password. It gives nobody new
+/// access, because the operator can already read the data directory.
+fn is_audited(caller: &Caller, token: &Token) -> bool {
+    let is_for_command = token.name == NewToken::COMMAND_NAME && token.expires.is_some();
+    !(is_for_command && matches!(caller.credentials, Credentials::Operator))
 }
 
 /// Manages device tokens and app passwords.
@@ -144,7 +155,9 @@ impl Tokens {
         }
         changes.put(&token, Precondition::Absent);
         let event = if replaced.is_some() { "token-renewed" } else { "token-made" };
-        changes.audit(AuditEvent { project: only_project, ..caller.audit_event(event, &token.id) });
+        if is_audited(caller, &token) {
+            changes.audit(AuditEvent { project: only_project, ..caller.audit_event(event, &token.id) });
+        }
         Ok(Prepared { value: (token, secret), changes, records: self.records.clone() })
     }
 
@@ -311,10 +324,12 @@ impl Tokens {
                 self.callers.require_recent_login(caller)?;
             }
             let mut changes = RecordChanges::default();
-            changes.audit(AuditEvent {
-                project: token.record.only_project,
-                ..caller.audit_event("token-removed", id)
-            });
+            if is_audited(caller, &token.record) {
+                changes.audit(AuditEvent {
+                    project: token.record.only_project,
+                    ..caller.audit_event("token-removed", id)
+                });
+            }
             self.commit_removal(changes, &token)
         })
     }

@@ -10,7 +10,7 @@ use larder_daemon::control::client::decode;
 use larder_daemon::remote::certificates::parse_trust_anchors;
 use larder_daemon::remote::credentials::RegisteredServer;
 use larder_rest_proto::{CreatedAppPassword, NewAppPassword};
-use larder_services::Scopes;
+use larder_services::{NewToken, Scopes};
 use serde_json::json;
 
 /// Lifetime of the app password, in case the command is killed before it can revoke the password.
@@ -82,7 +82,7 @@ impl<'a> AppPassword<'a> {
     fn create(server: &'a ApiServer, project: &str, scopes: Scopes) -> Result<Self> {
         let running = running(server)?;
         let request = NewAppPassword {
-            name: "larder command".to_owned(),
+            name: NewToken::COMMAND_NAME.to_owned(),
             scopes,
             project: Some(project.to_owned()),
             expires: parse_expiry(Some(PASSWORD_LIFETIME))?,

@@ -32,6 +32,24 @@ fn names(entries: &[AuditEntry]) -> Vec<&str> {
 }
 
 #[test]
+fn only_the_operators_temporary_password_is_not_logged() {
+    let (services, store) = services();
+    add_home_member(&services, "ann", Role::Owner);
+    let ann = log_in(&services, "ann").expect("the password is right");
+    let command = Caller::operator("ann");
+    let soon = Some(Timestamp(store.clock.now().0 + 60_000_000_000));
+    let count = || events(&services, &AuditFilter::default()).len();
+    for (caller, expires, logged) in [(&command, soon, 0), (&command, None, 2), (&ann, soon, 2)] {
+        let before = count();
+        let new = NewToken { expires, ..NewToken::device(NewToken::COMMAND_NAME) };
+        let created = services.tokens().create(caller, new).and_then(|created| created.commit());
+        let (token, _) = created.expect("the token is created");
+        services.tokens().remove(caller, &token.id).expect("the token is removed");
+        assert_eq!(count() - before, logged);
+    }
+}
+
+#[test]
 fn event_is_committed_atomically_with_its_change() {
     let (services, store) = services();
     add_home_member(&services, "ann", Role::Owner);
