@@ -9,7 +9,7 @@ use crate::files;
 use crate::reply::{HandlerResult, Reply};
 use crate::values::entry;
 use larder_api_common::Failure;
-use larder_core::{Error, NodeId, Timestamp, percent};
+use larder_core::{Error, NodeId, Timestamp, name_text, percent};
 use larder_policy::TransferSource;
 use larder_rest_proto::{
     NewDownload, RequestMode, RequestedDownload, RequestedFile, TransferInfo, TransferProtocol, time,
@@ -119,7 +119,7 @@ impl FileRequest<'_> {
         let url = if *is_delta {
             format!("/api/v1/projects/{}/nodes/{}/chunks", handle.id, transfer.node)
         } else {
-            let names: Vec<String> = path.split('/').map(percent::encoded).collect();
+            let names: Vec<String> = path.split('/').map(url_segment).collect();
             format!("/api/projects/{}/files/{}", handle.id, names.join("/"))
         };
         let is_relayed = source != Some(&TransferSource::Server) && !is_direct;
@@ -143,6 +143,13 @@ impl FileRequest<'_> {
             transfer_info,
         }
     }
+}
+
+/// Converts a name from its JSON spelling to a URL segment, which encodes the name's original bytes.
+fn url_segment(name: &str) -> String {
+    let mut segment = Vec::new();
+    percent::encode(&name_text::decode(name), &mut segment);
+    String::from_utf8_lossy(&segment).into_owned()
 }
 
 /// Validates a file hash and converts it to lowercase.

@@ -100,3 +100,25 @@ fn folder_download_survives_a_restart_and_names_what_it_skips() {
     server.stop();
     env.assert_no_panic();
 }
+
+#[test]
+fn large_files_with_names_that_are_not_utf8_are_downloaded() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let path = |name: &str| env.path(name).display().to_string();
+    let content = Random::seeded().bytes(5 << 20);
+    write_tree(&env, 1);
+    for name in [&b"caf\xe9"[..], "caf\u{fffd}".as_bytes(), "caf\u{fffd}E9".as_bytes()] {
+        fs::write(env.path("tree").join(OsStr::from_bytes(name)), &content).expect("the file is written");
+    }
+    env.run(&["copy", &path("tree"), "home"], TIMEOUT_S).ok();
+    env.run(&["copy", "home/tree", &path("back")], TIMEOUT_S).ok();
+    assert!(snapshot_tree(&env.path("tree"), attributes) == snapshot_tree(&env.path("back"), attributes));
+
+    let request = br#"{"file_path": "tree/caf\ufffdE9"}"#;
+    let headers = [("Content-Type", "application/json")];
+    let requested = server.client().ok("POST", "/api/projects/home/files/download", &headers, request).json();
+    let url = requested["transfer_info"]["url"].as_str().expect("there is a URL");
+    assert!(url.ends_with("/caf%E9") && server.client().ok("GET", url, &[], b"").body == content, "{url}");
+    server.stop();
+}
