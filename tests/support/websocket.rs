@@ -10,6 +10,8 @@ pub const HANDSHAKE: &str = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-We
                              Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
 /// First byte of an unfragmented text frame.
 const TEXT: u8 = 0x81;
+/// First byte of a close frame.
+const CLOSE: u8 = 0x88;
 /// First byte of a ping frame, which the server sends to check that the client is alive.
 const PING: u8 = 0x89;
 /// An empty pong frame. Client frames must be masked; this mask is all zeros.
@@ -35,7 +37,11 @@ impl WebSocket {
 
     /// Sends a message, which must be shorter than 64 KiB.
     pub fn send(&mut self, message: &Value) {
-        let text = message.to_string();
+        self.send_text(&message.to_string());
+    }
+
+    /// Like [`WebSocket::send`], for plain text.
+    pub fn send_text(&mut self, text: &str) {
         let length = u16::try_from(text.len()).expect("the message is under 64 KiB").to_be_bytes();
         let length = if text.len() < 126 { vec![0x80 | length[1]] } else { [&[0xfe], &length[..]].concat() };
         let frame = [&[TEXT], &length[..], &[0; 4], text.as_bytes()].concat();
@@ -50,6 +56,12 @@ impl WebSocket {
     /// Waits for the next text message and parses it as JSON. Responds to pings in the meantime.
     #[track_caller]
     pub fn message(&mut self) -> Value {
+        serde_json::from_str(&self.text().expect("the socket is open")).expect("the content is valid JSON")
+    }
+
+    /// Like [`WebSocket::message`], for plain text. Returns `None` if the server closes the socket.
+    #[track_caller]
+    pub fn text(&mut self) -> Option<String> {
         loop {
             let mut header = [0; 2];
             self.0.read_exact(&mut header).expect("the frame is read");
@@ -63,7 +75,10 @@ impl WebSocket {
             let mut body = vec![0; length];
             self.0.read_exact(&mut body).expect("the whole frame is read");
             if header[0] == TEXT {
-                return serde_json::from_slice(&body).expect("the content is valid JSON");
+                return Some(String::from_utf8(body).expect("the text is valid UTF-8"));
+            }
+            if header[0] == CLOSE {
+                return None;
             }
             assert_eq!(header[0], PING, "only pings come between messages");
             // Ignore write errors: if the server has closed the connection, its earlier messages can still be

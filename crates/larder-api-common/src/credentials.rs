@@ -54,7 +54,8 @@ pub enum AcceptedCredentials {
 /// Path prefixes that are followed by the secret of a shareable link. These secrets are redacted based on
 /// their position in the path. Recognizing them by their form is not enough, because an extra character, such
 /// as a sentence's final period, would stop a secret from looking like a token.
-const SECRET_PREFIXES: [&str; 4] = ["/s/", "/api/guest/", "/invite/", "/index.php/login/v2/flow/"];
+const SECRET_PREFIXES: [&str; 5] =
+    ["/s/", "/api/guest/", "/invite/", "/index.php/login/v2/flow/", "/remote.php/direct/"];
 
 /// Redacts a URL path for logging. Removes the secrets of links, and any segment that looks like a token.
 /// WebDAV file paths are left unchanged.

@@ -141,12 +141,7 @@ impl HttpServer {
         let invites = InvitePages { auth: auth.clone(), rest: rest.clone(), guard: guard.clone() };
         let openid_router = openid_routes(http, &auth, &guard)?;
         let pages = pages::router(page_source).merge(invite_page::router(invites)).merge(openid_router);
-        let nextcloud_pages = NextcloudPages {
-            auth: auth.clone(),
-            api: api.clone(),
-            guard: guard.clone(),
-            logins: Arc::default(),
-        };
+        let nextcloud_pages = NextcloudPages::new(auth.clone(), api.clone(), guard.clone());
         let home = DavService::new(drive.clone(), dav);
         let service = HttpService {
             auth,
@@ -156,6 +151,7 @@ impl HttpServer {
             rest,
             api,
             shares,
+            direct_urls: nextcloud_pages.direct_urls.clone(),
             pages: pages.merge(nextcloud::pages::router(nextcloud_pages)),
             guard,
             counters: counters.clone(),

@@ -11,6 +11,7 @@ use super::counters::HttpCounters;
 use super::dav_projects::{DavHandler, DavProjects};
 use super::file_content;
 use super::lease_gate::LeaseGate;
+use super::nextcloud::direct::{self, DirectCaller, DirectUrls};
 use super::nextcloud::uploads::ChunkedUploads;
 use super::nextcloud::urls::{FilesRoot, UrlTarget};
 use super::nextcloud::{previews, tus};
@@ -63,6 +64,8 @@ pub struct HttpService {
     pub rest: Rest,
     /// The pages of share links.
     pub shares: Shares,
+    /// The URLs from which the media players of Nextcloud apps stream files.
+    pub direct_urls: Arc<DirectUrls>,
     /// All other pages.
     pub pages: Router,
     /// Checks that apply to every request.
@@ -79,7 +82,7 @@ impl HttpService {
         &self,
         mut request: Request<RequestBody>,
         peer: IpAddr,
-        connection: &ConnectionAccount,
+        connection: &Arc<ConnectionAccount>,
     ) -> Response {
         let started = Instant::now();
         let client = self.guard.prepare_request(&mut request, peer);
@@ -139,12 +142,20 @@ impl HttpService {
         &self,
         mut request: Request<RequestBody>,
         client: Client,
-        connection: &ConnectionAccount,
+        connection: &Arc<ConnectionAccount>,
     ) -> Response {
         connection.access.begin_request(client.address);
         if archives::rewrite_request(&mut request, &self.rest) || file_content::rewrite_request(&mut request)
         {
             return file_content::adapt_response(self.dav(request, client, connection, None).await);
+        }
+        if request.uri().path().starts_with(direct::PREFIX)
+            && !self.direct_urls.rewrite_request(&mut request, self.auth.services())
+        {
+            return match self.rate_limiter.count_anonymous(client) {
+                Ok(()) => StatusCode::NOT_FOUND.into_response(),
+                Err(rejection) => self.reject(&rejection, client.address),
+            };
         }
         if let Some(target) = previews::resolve_target(&mut request) {
             // Boxed, so that it does not enlarge the futures of other requests.
@@ -170,6 +181,7 @@ impl HttpService {
             self.reject(&rejection, client.address)
         } else {
             request.extensions_mut().insert(client);
+            request.extensions_mut().insert(connection.clone());
             let Ok(response) = self.pages.clone().call(request).await;
             response
         }
@@ -223,9 +235,10 @@ impl HttpService {
         // Sessions are accepted only for reads. Pages link to files, but make changes through the API.
         let is_read = request_guard::is_read_only(request.method());
         let session = if is_read { self.session(&request, client) } else { None };
-        let caller = match session {
-            Some(caller) => caller,
-            None => sender::caller(&self.auth, request.headers(), address).await,
+        let caller = match (request.extensions().get::<DirectCaller>(), session) {
+            (Some(DirectCaller(caller)), _) => Ok(caller.clone()),
+            (None, Some(caller)) => caller,
+            (None, None) => sender::caller(&self.auth, request.headers(), address).await,
         };
         let caller = match self.admit_to_files(caller, request.headers(), client, connection).await {
             Ok(caller) => caller,

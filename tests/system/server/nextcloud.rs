@@ -3,6 +3,7 @@
 
 mod history;
 mod phones;
+mod push;
 mod restored;
 
 use crate::support::http::{Client, JSON, TestResponse};
@@ -42,6 +43,13 @@ const PART_SIZE_VARIABLES: [&str; 3] =
     ["OWNCLOUD_CHUNK_SIZE", "OWNCLOUD_MIN_CHUNK_SIZE", "OWNCLOUD_MAX_CHUNK_SIZE"];
 /// Number of times that a client is killed during a large upload.
 const KILLS: u64 = 3;
+
+/// Creates an app password like the one that an app gets when it logs in.
+fn app_password(client: &mut Client) -> String {
+    let path = "/ocs/v2.php/core/getapppassword?format=json";
+    let response = client.ok("GET", path, &[("OCS-APIRequest", "true")], b"").json();
+    response["ocs"]["data"]["apppassword"].as_str().expect("there is a password").to_owned()
+}
 
 /// Rewrites the paths in recorded text for this server.
 fn rewrite_paths(text: &str) -> String {

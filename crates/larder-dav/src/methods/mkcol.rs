@@ -5,7 +5,7 @@ use crate::call::DavCall;
 use crate::failure::Failure;
 use crate::methods::mtime::RequestedTime;
 use crate::methods::options;
-use crate::path::{FinalSymlink, Resolved};
+use crate::path::{FinalSymlink, ParsedUrl, Resolved};
 use crate::{Incoming, read_xml_body};
 use http::{Response, StatusCode};
 use larder_core::{ErrorKind, Result};
@@ -14,6 +14,9 @@ use std::sync::Arc;
 
 /// Permissions of a new folder.
 const FOLDER_MODE: u16 = 0o755;
+/// The header with which a Nextcloud client asks an upload to create its folders. The iOS app relies on it
+/// since Nextcloud 33. Source: nextcloud/NextcloudKit, `NextcloudKit+Upload.swift`.
+const AUTO_MKCOL_HEADER: &str = "x-nc-webdav-auto-mkcol";
 
 /// Handles MKCOL.
 pub(crate) async fn mkcol(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
@@ -26,6 +29,27 @@ pub(crate) async fn mkcol(call: Arc<DavCall>, body: Incoming) -> Result<Response
     // If another writer interferes, the URL is resolved and the preconditions are checked again.
     let attempt = move || create(&call, mtime);
     queue.call_checked(move || retry_on_conflict(Failure::is_concurrent_change, attempt)).await
+}
+
+/// Creates the missing folders above the URL of an upload, if the request asks for that.
+pub(crate) async fn create_requested_parents(call: &Arc<DavCall>) -> Result<(), Failure> {
+    if !call.service.is_nextcloud() || call.header_text(AUTO_MKCOL_HEADER)? != Some("1") {
+        return Ok(());
+    }
+    let queue = call.queue.clone();
+    let call = call.clone();
+    let create = move || -> Result<(), Failure> {
+        call.lookup_budget.reset(false);
+        if let Resolved::MissingParent = call.resolve(FinalSymlink::Follow)?
+            && let ParsedUrl::InProject { path, .. } = &call.url
+            && let Some((parent, _)) = path.split()
+        {
+            call.conditions.check(&call, &Resolved::MissingParent)?;
+            call.service.drive.make_folders(&call.actor(), &parent, FOLDER_MODE)?;
+        }
+        Ok(())
+    };
+    queue.call_checked(create).await
 }
 
 fn create(call: &DavCall, mtime: Option<RequestedTime>) -> Result<Response<Body>, Failure> {

@@ -52,8 +52,9 @@ pub(crate) async fn allow_header(call: &Arc<DavCall>) -> Result<HeaderValue, Fai
     if !call.service.is_nextcloud() {
         return Ok(HeaderValue::from_static(methods));
     }
-    // Nextcloud clients can list favorites under any URL.
-    Ok(HeaderValue::try_from(format!("{methods}, REPORT")).expect("method names are visible ASCII"))
+    // Nextcloud clients can list favorites under any URL. The Android app searches only if SEARCH is listed.
+    let search = if call.url == ParsedUrl::ProjectList { ", SEARCH" } else { "" };
+    Ok(HeaderValue::try_from(format!("{methods}{search}, REPORT")).expect("method names are visible ASCII"))
 }
 
 /// Returns the methods that this user may use on the file, folder or unmapped URL, regardless of the client's

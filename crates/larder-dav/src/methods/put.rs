@@ -8,6 +8,7 @@ use crate::body::Body;
 use crate::call::DavCall;
 use crate::failure::Failure;
 use crate::methods::checksum::{self, ChecksumVerifier};
+use crate::methods::mkcol::create_requested_parents;
 use crate::methods::mtime::RequestedTime;
 use crate::methods::update_range::UpdateRange;
 use crate::path::{FinalSymlink, ParsedUrl, Resolved};
@@ -52,6 +53,7 @@ pub(crate) async fn put(call: Arc<DavCall>, body: Incoming) -> Result<Response<B
         return Err(Failure::bad_request(message));
     }
     let update_range = call.header_text("content-range")?.map(UpdateRange::from_content_range).transpose()?;
+    create_requested_parents(&call).await?;
     store(call, body, update_range).await
 }
 
@@ -90,6 +92,7 @@ async fn confirm_checksums(call: &Arc<DavCall>) -> Result<Response<Body>, Failur
 /// appear.
 pub(crate) async fn publish(call: Arc<DavCall>, content: AssembleUpload) -> Result<Response<Body>, Failure> {
     call.check_writable()?;
+    create_requested_parents(&call).await?;
     let mut plan = call.run_lookup(|call| plan(call, None, None)).await?;
     let verifier = call.header_text("oc-checksum")?.and_then(ChecksumVerifier::parse);
     let queue = call.queue.clone();

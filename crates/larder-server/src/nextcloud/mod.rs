@@ -7,12 +7,15 @@
 //! - `pages` describes the server and its users, and `login_flow` issues an app password once the user has
 //!   granted access in a browser. `envelope` is the format of their responses.
 //! - `shares` manages share links, and `search` finds files by name. `params` parses the parameters for both.
+//! - `direct` issues URLs for media players, and `push` tells clients when files have changed.
 
+pub(crate) mod direct;
 pub(crate) mod envelope;
 pub(crate) mod login_flow;
 pub mod pages;
 pub(crate) mod params;
 pub(crate) mod previews;
+pub(crate) mod push;
 pub(crate) mod search;
 pub(crate) mod shares;
 pub(crate) mod tus;
@@ -21,9 +24,15 @@ pub(crate) mod urls;
 
 use super::auth::basic::Auth;
 use super::request_guard::RequestGuard;
+use direct::DirectUrls;
 use larder_api_common::Api;
 use login_flow::LoginFlows;
 use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+/// The maximum number of push sockets whose clients have not logged in yet. They need their own limit, because
+/// the connection pool never closes a WebSocket to make room. A rejected client polls, and retries later.
+const MAX_ANONYMOUS_SOCKETS: usize = 32;
 
 /// The state for Nextcloud requests other than WebDAV.
 #[derive(Clone)]
@@ -36,4 +45,15 @@ pub struct NextcloudPages {
     pub guard: Arc<RequestGuard>,
     /// The clients that are waiting for their users to grant access.
     pub logins: Arc<LoginFlows>,
+    /// The URLs from which media players stream files.
+    pub direct_urls: Arc<DirectUrls>,
+    anonymous_sockets: Arc<Semaphore>,
+}
+
+impl NextcloudPages {
+    /// Creates the state, with no pending logins or direct URLs.
+    pub fn new(auth: Arc<Auth>, api: Api, guard: Arc<RequestGuard>) -> Self {
+        let anonymous_sockets = Arc::new(Semaphore::new(MAX_ANONYMOUS_SOCKETS));
+        Self { auth, api, guard, logins: Arc::default(), direct_urls: Arc::default(), anonymous_sockets }
+    }
 }

@@ -7,7 +7,7 @@ use super::NextcloudPages;
 use super::envelope::{self, response};
 use super::params::Params;
 use super::shares::{self, ShareCall};
-use super::{login_flow, search};
+use super::{direct, login_flow, push, search};
 use crate::auth::rejection::rejection_response;
 use crate::auth::sender;
 use crate::proxy::Client;
@@ -22,8 +22,12 @@ use larder_core::{Error, percent};
 use larder_services::{Account, Caller, NewToken, Scopes, Services, TokenKind};
 use serde_json::{Value, json};
 
-/// The version of Nextcloud whose interface clients may expect.
-const VERSION: [u32; 3] = [30, 0, 0];
+/// The version of Nextcloud whose interface clients may expect. Clients warn about versions that are past
+/// their end of life, so keep it current, but first check what the apps do differently for the new version.
+const VERSION: [u32; 3] = [35, 0, 0];
+/// The largest part that desktop clients should upload. Without a limit, their parts grow beyond the 100 MB
+/// that Cloudflare accepts. An upload has at most 10,000 parts, so this still allows files of 625 GiB.
+const MAX_PART_BYTES: u64 = 64 << 20;
 /// The name of the server, which clients show.
 const PRODUCT: &str = "Larder";
 /// The memory needed to hash a password, in bytes.
@@ -39,6 +43,7 @@ pub fn router(pages: NextcloudPages) -> Router {
         .route("/index.php/login/v2", post(login_flow::begin))
         .route("/index.php/login/v2/poll", post(login_flow::poll))
         .route("/index.php/login/v2/flow/{token}", get(login_flow::show).post(login_flow::grant))
+        .route(push::PATH, get(push::open))
         .with_state(pages)
 }
 
@@ -73,7 +78,7 @@ async fn call(
             && sender::caller(&pages.auth, &parts.headers, client.address)
                 .await
                 .is_ok_and(|caller| caller.scopes == Scopes::Admin);
-        return response(&parts.uri, StatusCode::OK, capabilities(may_share));
+        return response(&parts.uri, StatusCode::OK, capabilities(may_share, &server_url));
     }
     let caller = match sender::caller(&pages.auth, &parts.headers, client.address).await {
         Ok(caller) => Caller { client: Some(describe_client(client.address, &parts.headers)), ..caller },
@@ -93,6 +98,10 @@ async fn call(
             secret.map(|secret| json!({ "apppassword": secret }))
         }
         ("DELETE", "core/apppassword") => log_out(&pages.api, &caller).await,
+        ("POST", direct::API_PATH) => match Params::read(&parts.uri, body).await {
+            Ok(params) => pages.direct_urls.create(&pages.api, &caller, &params, &server_url).await,
+            Err(error) => Err(error),
+        },
         ("GET", search::PROVIDERS) => Ok(search::providers()),
         ("GET", search::FILE_SEARCH) => match Params::read(&parts.uri, body).await {
             Ok(params) => {
@@ -140,7 +149,7 @@ async fn share(api: &Api, caller: &Caller, call: ShareCall) -> larder_core::Resu
 
 /// Returns the supported features. tus works but is not advertised, because the ownCloud 2.11 desktop client
 /// cannot resume uploads with it. Source: owncloud/client, `propagateuploadtus.cpp`.
-fn capabilities(may_share: bool) -> Value {
+fn capabilities(may_share: bool, server_url: &str) -> Value {
     let [major, minor, micro] = VERSION;
     let version = json!({
         "major": major,
@@ -150,6 +159,7 @@ fn capabilities(may_share: bool) -> Value {
         "edition": "",
         "extendedSupport": false,
     });
+    let push_url = server_url.replacen("http", "ws", 1) + push::PATH;
     json!({
         "version": version,
         "capabilities": {
@@ -157,10 +167,12 @@ fn capabilities(may_share: bool) -> Value {
             "dav": { "chunking": "1.0" },
             "files": {
                 "bigfilechunking": true,
+                "chunked_upload": { "max_size": MAX_PART_BYTES },
                 "undelete": true,
                 "versioning": true,
                 "locking": "1.0",
             },
+            "notify_push": { "type": ["files"], "endpoints": { "websocket": push_url } },
             "checksums": { "preferredUploadType": "SHA1", "supportedTypes": ["SHA1", "MD5"] },
             "files_sharing": {
                 "api_enabled": may_share,

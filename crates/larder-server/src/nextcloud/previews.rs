@@ -13,11 +13,13 @@ const THUMBNAIL_PREFIX: &str = "/apps/files/api/v1/thumbnail/";
 
 /// Returns the resource that a request refers to, or `None` if it is not a Nextcloud WebDAV request. A
 /// preview request is first rewritten to its file's URL. A SEARCH is rewritten to the project list, because
-/// its body specifies the scope.
+/// its body specifies the scope. So are the Android app's probes of the same URL: OPTIONS before each search,
+/// and HEAD to learn how to log in.
 pub(crate) fn resolve_target<B>(request: &mut Request<B>) -> Option<UrlTarget> {
     if let Some(file) = file_url(request.uri()) {
         *request.uri_mut() = file;
-    } else if request.method() == "SEARCH" && request.uri().path().trim_end_matches('/') == "/remote.php/dav"
+    } else if matches!(request.method().as_str(), "SEARCH" | "OPTIONS" | "HEAD")
+        && request.uri().path().trim_end_matches('/') == "/remote.php/dav"
     {
         *request.uri_mut() = Uri::from_static("/remote.php/webdav/");
     }

@@ -1,5 +1,5 @@
-//! Tests search and share links with the requests that the Android and iOS apps send, as transcribed from
-//! their source code.
+//! Tests search, streaming, automatic upload and share links with the requests that the Android and iOS apps
+//! send, as transcribed from their source code.
 
 use crate::support::http::{Client, JSON, TestResponse};
 use crate::support::server::{Server, TestEnv};
@@ -11,6 +11,7 @@ const OCS: (&str, &str) = ("OCS-APIRequest", "true");
 const FORM: (&str, &str) = ("Content-Type", "application/x-www-form-urlencoded");
 /// The header that iOS apps use to request JSON.
 const AS_JSON: (&str, &str) = ("Accept", "application/json");
+const ANDROID: (&str, &str) = ("User-Agent", "Mozilla/5.0 (Android) Nextcloud-android/35.0.0");
 const SHARES: &str = "/ocs/v2.php/apps/files_sharing/api/v1/shares";
 
 /// Starts a server with files in two projects, each a second newer than the one before.
@@ -38,7 +39,8 @@ fn compare(operator: &str, property: &str, value: &str) -> String {
 
 fn search(client: &mut Client, scope: &str, condition: &str, limit: usize) -> TestResponse {
     let body = format!(
-        "<d:searchrequest xmlns:d='DAV:' xmlns:oc='http://owncloud.org/ns'><d:basicsearch><d:select><d:prop>\
+        "<d:searchrequest xmlns:d='DAV:' xmlns:oc='http://owncloud.org/ns' \
+         xmlns:nc='http://nextcloud.org/ns'><d:basicsearch><d:select><d:prop>\
          <d:getetag/><oc:fileid/></d:prop></d:select><d:from><d:scope><d:href>/files/{scope}</d:href>\
          <d:depth>infinity</d:depth></d:scope></d:from><d:where>{condition}</d:where><d:orderby/><d:limit>\
          <d:nresults>{limit}</d:nresults></d:limit></d:basicsearch></d:searchrequest>"
@@ -64,6 +66,13 @@ fn phones_list_media_favorites_and_recent_files() {
     let media = format!("<d:or>{image}{video}</d:or>");
     let older = format!("<d:and>{}{media}</d:and>", compare("lt", "d:getlastmodified", "1700000002"));
     let recent = compare("gt", "d:getlastmodified", "2023-11-14T23:13:21+01:00");
+    let media_between = |property, after, before| {
+        let [before, after] = [compare("lt", property, before), compare("gt", property, after)];
+        format!("<d:and>{media}<!-- iOS --><d:and>{before}{after}</d:and></d:and>")
+    };
+    let ever =
+        media_between("d:getlastmodified", "0001-01-01T00:53:28+00:53:28", "4001-01-01T01:00:00+01:00");
+    let taken = media_between("nc:metadata-photos-original_date_time", "-62135769600.0", "1700000002.0");
     let favorite = compare("eq", "oc:favorite", "yes");
     let id = texts_after(&search(&mut client, "admin", &video, 1), "<oc:fileid>").remove(0);
     let [text, first_image, second_image, film] =
@@ -73,6 +82,8 @@ fn phones_list_media_favorites_and_recent_files() {
         ("admin", &media, 2, &[film, second_image]),
         ("admin/photos/Trip", &media, 9, &[film, first_image]),
         ("admin", &older, 9, &[first_image]),
+        ("admin", &ever, 9, &[film, second_image, first_image]),
+        ("admin", &taken, 9, &[first_image]),
         ("admin", &recent, 9, &[film, second_image]),
         ("admin", &favorite, 9, &[second_image]),
         ("admin", &compare("like", "d:displayname", "%UBER%"), 9, &[film, text]),
@@ -84,9 +95,7 @@ fn phones_list_media_favorites_and_recent_files() {
     }
     assert_eq!(search(&mut client, "admin", &compare("eq", "oc:size", "1"), 9).status, 400);
 
-    let added = env.json(&["user", "add", "eve"], TIMEOUT_SECS);
-    let mut eve =
-        Client::new(server.address(), "eve", added["password"].as_str().expect("there is a password"));
+    let mut eve = add_eve(&env, &server);
     assert_eq!(search(&mut eve, "admin", &media, 9).status, 404);
     for condition in [&media, &compare("eq", "oc:fileid", &id)] {
         let response = search(&mut eve, "eve/photos", condition, 9);
@@ -168,4 +177,55 @@ fn phones_create_update_and_delete_share_links() {
 
     assert_eq!(send(&mut client, &format!("DELETE {SHARES}/{id}"), &[OCS], "").status, 200);
     assert_eq!(send(&mut anonymous, &format!("GET {link}"), &[], "").status, 404);
+}
+
+/// Adds the user `eve`, and returns a client with her password.
+fn add_eve(env: &TestEnv, server: &Server) -> Client {
+    let added = env.json(&["user", "add", "eve"], TIMEOUT_SECS);
+    Client::new(server.address(), "eve", added["password"].as_str().expect("there is a password"))
+}
+
+#[test]
+fn android_discovers_how_to_log_in_and_search() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let probe = send(&mut Client::anonymous(server.address()), "HEAD /remote.php/dav", &[ANDROID], "");
+    assert!(probe.header("www-authenticate").is_some_and(|challenge| challenge.starts_with("Basic")));
+    let options = server.client().ok("OPTIONS", "/remote.php/dav", &[ANDROID], b"");
+    assert!(options.header("allow").is_some_and(|methods| methods.contains("SEARCH")));
+}
+
+#[test]
+fn direct_urls_stream_one_file_while_the_login_and_the_membership_last() {
+    let env = TestEnv::new();
+    let server = start(&env);
+    let mut admin = server.client();
+    let mut eve = add_eve(&env, &server);
+    let found = search(&mut admin, "admin", &compare("like", "d:getcontenttype", "video/%"), 1);
+    let form = format!("fileId={}", texts_after(&found, "<oc:fileid>")[0]);
+    let create = |client: &mut Client| {
+        let response =
+            send(client, "POST /ocs/v2.php/apps/dav/api/v1/direct?format=json", &[OCS, FORM], &form);
+        let origin = format!("http://{}", server.address());
+        response.json()["ocs"]["data"]["url"].as_str().map(|url| url.replace(&origin, ""))
+    };
+    let play = |method: &str, url: &str| {
+        let mut player = Client::anonymous(server.address());
+        send(&mut player, &format!("{method} {url}"), &[("Range", "bytes=3-")], "")
+    };
+    assert_eq!(create(&mut eve), None, "she is not a member");
+
+    admin.ok("POST", "/api/projects/photos/members", &[JSON], br#"{"user":"eve","role":"editor"}"#);
+    let mut phone = Client::new(server.address(), "eve", &super::app_password(&mut eve));
+    let [phone_url, other_url] = [&mut phone, &mut eve].map(|client| create(client).expect("there is a URL"));
+    let played = play("GET", &phone_url);
+    assert_eq!((played.status, played.header("content-type")), (206, Some("video/mp4")));
+    assert_eq!(played.text(), "tent");
+    for method in ["PUT", "DELETE", "PROPFIND"] {
+        assert_eq!(play(method, &phone_url).status, 404, "{method}");
+    }
+    phone.ok("DELETE", "/ocs/v2.php/core/apppassword", &[OCS], b"");
+    assert_eq!([play("GET", &phone_url).status, play("GET", &other_url).status], [404, 206]);
+    admin.ok("DELETE", "/api/projects/photos/members/eve", &[], b"");
+    assert_eq!(play("GET", &other_url).status, 404);
 }

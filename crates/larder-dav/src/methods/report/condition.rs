@@ -75,9 +75,12 @@ impl Condition {
             ("getcontenttype", "like" | "eq") => Self::MediaType(literal.trim_end_matches('%').to_owned()),
             ("favorite", "eq") if matches!(literal.as_str(), "yes" | "1") => Self::Favorite,
             ("fileid", "eq") => Self::Id(literal.parse().ok()?),
-            ("getlastmodified", _) => {
+            // Some versions of the iOS app filter by the date taken. The app uploads photos with that date as
+            // their modification time.
+            ("getlastmodified" | "metadata-photos-original_date_time", _) => {
                 let from_timestamp = || Some(literal.parse::<jiff::Timestamp>().ok()?.as_second());
-                let second: i64 = literal.parse().ok().or_else(from_timestamp)?;
+                let whole_seconds = literal.split('.').next()?;
+                let second: i64 = whole_seconds.parse().ok().or_else(from_timestamp)?;
                 Self::Modified(match operator {
                     "gt" => second.checked_add(1)?..=i64::MAX,
                     "gte" => second..=i64::MAX,

@@ -1,0 +1,195 @@
+//! The `notify_push` WebSocket, which tells clients that files have changed, so that they need not poll. The
+//! client sends its user name and password as two messages. From then on, the socket is one of the user's
+//! notification streams.
+//!
+//! Sources: nextcloud/notify_push, `DEVELOPING.md`; nextcloud/desktop, `pushnotifications.cpp`.
+
+use super::NextcloudPages;
+use crate::auth::rejection::{Rejection, rejection_response};
+use crate::auth::sender;
+use crate::connection_account::ConnectionAccount;
+use crate::proxy::Client;
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::response::Response;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http::{HeaderMap, HeaderValue, header};
+use larder_api_common::Api;
+use larder_api_common::notifications::{
+    CloseReason, Listener, MAX_CONTROL_BYTES, Received, ResumePoint, Socket, StreamSlot, Upgrade,
+    upgrade_required,
+};
+use larder_core::{Error, Name, ProjectNumber, Result, Role};
+use larder_services::{Caller, ProjectAction};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tracing::Instrument;
+
+/// The path of the WebSocket.
+pub(crate) const PATH: &str = "/push/ws";
+/// How long a client may take to log in, as in `notify_push`.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
+/// The minimum interval between two notifications, each of which makes the client run a sync.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Handles the WebSocket handshake.
+pub(crate) async fn open(
+    State(pages): State<NextcloudPages>,
+    Extension(client): Extension<Client>,
+    Extension(connection): Extension<Arc<ConnectionAccount>>,
+    request: Request,
+) -> Response {
+    let (head, _) = request.into_parts();
+    let upgrade = match Upgrade::from_request(&head).and_then(|upgrade| upgrade.ok_or_else(upgrade_required))
+    {
+        Ok(upgrade) => upgrade,
+        Err(failure) => return failure.into_response().map(Body::new),
+    };
+    let Ok(permit) = pages.anonymous_sockets.clone().try_acquire_owned() else {
+        return rejection_response(&Rejection::Busy);
+    };
+    let api = pages.api.clone();
+    let serve = move |mut socket: Socket| async move {
+        let login = timeout(LOGIN_TIMEOUT, log_in(&pages, &mut socket, client, &connection)).await;
+        match login.unwrap_or(Err(CloseReason::Disconnected)) {
+            Ok(mut stream) => {
+                drop(permit);
+                let Err(reason) = stream.run(&mut socket).await;
+                socket.close(reason).await;
+            }
+            Err(reason) => socket.close(reason).await,
+        }
+    };
+    upgrade.open(&api, MAX_CONTROL_BYTES, serve).map(Body::new)
+}
+
+/// Reads the client's credentials, and checks them like an Authorization header.
+async fn log_in(
+    pages: &NextcloudPages,
+    socket: &mut Socket,
+    client: Client,
+    connection: &ConnectionAccount,
+) -> Result<PushStream, CloseReason> {
+    let user = receive_text(socket).await?;
+    let password = receive_text(socket).await?;
+    let basic = format!("Basic {}", STANDARD.encode(format!("{user}:{password}")));
+    let mut headers = HeaderMap::new();
+    headers.insert(header::AUTHORIZATION, HeaderValue::try_from(basic).expect("base64 is valid in a header"));
+    let try_later = || CloseReason::Close(CloseCode::Again);
+    let caller = match sender::caller(&pages.auth, &headers, client.address).await {
+        Ok(caller) => caller,
+        Err(Rejection::BadCredentials | Rejection::NeedsCode) => {
+            socket.send(Message::text("err: Invalid credentials")).await?;
+            return Err(CloseReason::Close(CloseCode::Policy));
+        }
+        Err(_) => return Err(try_later()),
+    };
+    let slot = Arc::new(pages.api.acquire_slot(&caller).map_err(|_| try_later())?);
+    connection
+        .charge_to(&caller.user, caller.token().map(|token| token.id.as_str()))
+        .map_err(|_| try_later())?;
+    let api = pages.api.clone();
+    Ok(PushStream { api, caller, slot, projects: Vec::new(), tasks: JoinSet::new(), changed: Arc::default() })
+}
+
+async fn receive_text(socket: &mut Socket) -> Result<String, CloseReason> {
+    loop {
+        match socket.receive().await? {
+            Received::Text(text) => return Ok(text),
+            Received::Heartbeat => {}
+            Received::Binary(_) => return Err(CloseReason::Close(CloseCode::Unsupported)),
+        }
+    }
+}
+
+/// Follows all projects of a client that has logged in.
+struct PushStream {
+    api: Api,
+    caller: Caller,
+    slot: Arc<StreamSlot>,
+    /// The followed projects, as the client sees them in its top-level folder.
+    projects: Vec<(ProjectNumber, Name, Role)>,
+    /// One task for each followed project.
+    tasks: JoinSet<()>,
+    /// Notified when the client should sync.
+    changed: Arc<Notify>,
+}
+
+impl PushStream {
+    async fn run(&mut self, socket: &mut Socket) -> Result<Infallible, CloseReason> {
+        let close = |error: Error| {
+            tracing::debug!(%error, "push stream closed");
+            CloseReason::Close(CloseCode::Away)
+        };
+        let mut access_changes = self.api.services().records().access_changes();
+        // Subscribe first. The client syncs once it is authenticated, and must not miss later changes.
+        self.follow_projects().await.map_err(close)?;
+        socket.send(Message::text("authenticated")).await?;
+        let changed = self.changed.clone();
+        let mut next = Instant::now();
+        loop {
+            let pause = sleep_until(next);
+            let due = async {
+                pause.await;
+                changed.notified().await;
+            };
+            let needs_access_check = tokio::select! {
+                // Cannot fail, because `Services` owns the sender.
+                _ = access_changes.changed() => true,
+                // Credentials can also expire. Messages are ignored: clients only send `listen
+                // notify_file_id`, after which a server may still send notifications without IDs.
+                received = socket.receive() => matches!(received?, Received::Heartbeat),
+                () = due => {
+                    socket.send(Message::text("notify_file")).await?;
+                    next = Instant::now() + MIN_INTERVAL;
+                    false
+                }
+            };
+            if needs_access_check && self.follow_projects().await.map_err(close)? {
+                changed.notify_one();
+            }
+        }
+    }
+
+    /// Restarts the tasks if the caller's projects have changed or a task has failed, and returns whether it
+    /// did. Fails with `Denied` if the caller's credentials are no longer valid.
+    async fn follow_projects(&mut self) -> Result<bool> {
+        if !self.api.run(&self.caller, |services, caller| services.callers().revalidate(caller)).await? {
+            return Err(Error::denied("the credentials are no longer valid"));
+        }
+        let handles = self.api.enter_all(&self.caller).await?;
+        let projects: Vec<_> =
+            handles.iter().map(|handle| (handle.number, handle.name.clone(), handle.role)).collect();
+        if projects == self.projects && self.tasks.try_join_next().is_none() {
+            return Ok(false);
+        }
+        self.projects = projects;
+        self.tasks = JoinSet::new();
+        for handle in handles {
+            let project = Arc::new(self.api.access(&self.caller, &handle, ProjectAction::Read).await?);
+            let cursor =
+                self.api.run(&self.caller, move |_, _| handle.drive.catalog().latest_cursor()).await?;
+            let resume = ResumePoint { cursor: Some(cursor), rules_version: None };
+            let listener = Listener::new(project, self.caller.clone(), resume, self.slot.clone());
+            self.tasks.spawn(follow(listener, self.changed.clone()).in_current_span());
+        }
+        Ok(true)
+    }
+}
+
+/// Notifies `changed` of a project's changes, until the caller loses access.
+async fn follow(mut listener: Listener, changed: Arc<Notify>) {
+    while let Ok(Some(event)) = listener.next().await {
+        if event.notifications.is_some() {
+            changed.notify_one();
+        }
+    }
+}
