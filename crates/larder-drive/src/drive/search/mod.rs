@@ -102,7 +102,7 @@ impl Search {
         Ok(page)
     }
 
-    /// Returns up to `limit` recently modified files, newest first.
+    /// Returns up to `limit` files that recently arrived or changed, by descending ctime.
     pub fn recent(&self, limit: usize) -> Result<Vec<SearchHit>> {
         let ids = self.recent.ids()?;
         let mut hits = Vec::with_capacity(limit.min(ids.len()));

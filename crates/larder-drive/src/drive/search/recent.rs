@@ -1,5 +1,7 @@
-//! Tracks a project's most recently modified files. The list is built in memory on the first query and then
+//! Tracks a project's most recently changed files. The list is built in memory on the first query and then
 //! updated from the change feed, so it adds no cost to commits.
+//!
+//! Files are ordered by ctime, because uploads keep their mtime, which can be years before they arrived.
 
 use crate::events::changes_after;
 use larder_core::{NodeId, Result, Timestamp, existing, stop};
@@ -42,9 +44,9 @@ impl RecentFiles {
 struct TrackedFiles {
     /// Current position in the change feed. `None` before the initial scan.
     cursor: Option<Cursor>,
-    /// The tracked files, ordered by modification time.
+    /// The tracked files, ordered by ctime.
     by_time: BTreeSet<(Timestamp, NodeId)>,
-    mtimes: HashMap<NodeId, Timestamp>,
+    ctimes: HashMap<NodeId, Timestamp>,
 }
 
 impl TrackedFiles {
@@ -72,7 +74,10 @@ impl TrackedFiles {
                 return self.rescan(catalog);
             };
             for change in &changes {
-                if let CatalogChange::Linked { node, .. } | CatalogChange::Content(node) = change {
+                if let CatalogChange::Linked { node, .. }
+                | CatalogChange::Content(node)
+                | CatalogChange::Attrs(node) = change
+                {
                     self.track(catalog, *node)?;
                 }
             }
@@ -84,18 +89,18 @@ impl TrackedFiles {
         self.rescan(catalog)
     }
 
-    /// Inserts a file, or moves it to match its modification time.
+    /// Inserts a file, or moves it to match its ctime.
     fn track(&mut self, catalog: &dyn Catalog, id: NodeId) -> Result<()> {
-        if let Some(previous_mtime) = self.mtimes.remove(&id) {
-            self.by_time.remove(&(previous_mtime, id));
+        if let Some(previous_ctime) = self.ctimes.remove(&id) {
+            self.by_time.remove(&(previous_ctime, id));
         }
         let Some(node) = existing(catalog.node(id))?.filter(|node| node.is_file()) else { return Ok(()) };
-        self.mtimes.insert(id, node.mtime);
-        self.by_time.insert((node.mtime, id));
+        self.ctimes.insert(id, node.ctime);
+        self.by_time.insert((node.ctime, id));
         if self.by_time.len() > MAX_TRACKED_FILES
             && let Some((_, oldest)) = self.by_time.pop_first()
         {
-            self.mtimes.remove(&oldest);
+            self.ctimes.remove(&oldest);
         }
         Ok(())
     }
