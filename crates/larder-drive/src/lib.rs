@@ -79,6 +79,8 @@ pub use drive::favorites::Favorites;
 pub use drive::hashes::{Hashes, store_hash_op};
 pub use drive::hosted::{AvailabilityEstimator, ChunkFinder, HostedContents};
 pub use drive::losses::{LossObserver, Losses};
+pub use drive::media::timeline::Timeline;
+pub use drive::media::{Media, MediaInfo, is_media_name};
 pub use drive::purge::{Purged, Retention};
 pub use drive::quota::{Audience, NO_QUOTA, Quota, QuotaExcess, SharedQuota, UploadReservation, Usage};
 pub use drive::read::FileReader;

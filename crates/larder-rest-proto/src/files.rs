@@ -93,6 +93,25 @@ pub struct FileEntry {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub on_devices: Vec<PinningDevice>,
+    /// The metadata of a photo or video. It becomes available a few seconds after a change, or immediately
+    /// when you sort by `taken_at` or request the metadata of a single file. Omitted otherwise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    pub media: Option<MediaDetails>,
+}
+
+/// The metadata of a photo or video. A field is null if the file does not contain it.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct MediaDetails {
+    /// When it was taken, such as `2019-07-11T12:00:00Z`. If the camera recorded no time zone, this is the
+    /// camera's local time, without the `Z`.
+    pub taken_at: Option<String>,
+    /// The width in pixels, when shown upright.
+    pub width: Option<u32>,
+    /// The height in pixels, when shown upright.
+    pub height: Option<u32>,
+    /// The camera's make and model.
+    pub camera: Option<String>,
 }
 
 /// A device that hosts the content of a file.

@@ -32,6 +32,7 @@ pub mod load;
 pub mod log;
 pub mod million;
 pub mod objects;
+pub mod photos;
 mod ports;
 pub mod postgres;
 mod random;

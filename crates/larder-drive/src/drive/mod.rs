@@ -17,6 +17,7 @@ pub(crate) mod holds;
 pub(crate) mod hosted;
 mod local_state;
 pub(crate) mod losses;
+pub(crate) mod media;
 pub(crate) mod purge;
 pub(crate) mod quota;
 pub(crate) mod read;

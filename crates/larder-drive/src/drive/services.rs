@@ -10,11 +10,14 @@ use super::commits::CommitDeps;
 use super::file_counter::FileCounter;
 use super::hashes::BackgroundHasher;
 use super::holds::HistoryHolds;
+use super::media::Media;
+use super::media::timeline::Timeline;
 use super::shared_time::SharedTime;
 use super::sorted::FolderIndexCache;
 use crate::actor::Authors;
 use crate::cache::Caches;
 use crate::components::jitter;
+use crate::indexing::IndexMemory;
 use crate::names::SearchMemory;
 use crate::removed_names::{RemovedNames, RemovedNamesMemory};
 use crate::runs::{RunWriter, Runs};
@@ -49,6 +52,7 @@ struct ServerState {
     folder_indexes: Arc<FolderIndexCache>,
     background_hasher: Arc<BackgroundHasher>,
     search_memory: Arc<SearchMemory>,
+    timeline_memory: Arc<IndexMemory<Timeline>>,
     removed_names_memory: Arc<RemovedNamesMemory>,
 }
 
@@ -64,6 +68,7 @@ impl ServerState {
             folder_indexes: Arc::default(),
             background_hasher: Arc::default(),
             search_memory: Arc::default(),
+            timeline_memory: Arc::default(),
             removed_names_memory: Arc::default(),
         })
     }
@@ -79,6 +84,8 @@ struct ProjectState {
     quota: Arc<Quota>,
     contents: Contents,
     hashes: Hashes,
+    media: Arc<Media>,
+    timeline: Arc<Timeline>,
     retention: Retention,
     /// For a view of the past: the drive of the present, and the time that the view shows.
     past: Option<(Arc<Drive>, Timestamp)>,
@@ -176,14 +183,13 @@ impl Drive {
         };
         let ServerState {
             caches,
-            runs: _,
             copy_locks,
             known_time,
             file_counter,
             folder_indexes,
             background_hasher,
             search_memory,
-            removed_names_memory: _,
+            ..
         } = server.clone();
         let DriveDeps { catalog, chunks, clock, .. } = deps.clone();
         Locks::load(&deps, known_time.compare(settings.history_ns).0)?;
@@ -204,7 +210,10 @@ impl Drive {
             copy_locks,
         };
         let commits = Commits::new(&deps, commit_deps);
-        let listing = Listing::new(tree.clone(), is_server.then(|| catalog.clone()), folder_indexes);
+        let media =
+            Arc::new(Media { catalog: catalog.clone(), chunks: chunks.clone(), clock: clock.clone() });
+        let timeline = Timeline::new(catalog.clone(), media.clone(), server.timeline_memory.clone());
+        let listing = Listing::new(tree.clone(), is_server.then(|| catalog.clone()), folder_indexes, &media);
         let search = Search::new(tree.clone(), search_memory);
         let hashes = Hashes::new(deps.clone(), hosted.clone(), background_hasher);
         let contents = Contents { chunks, caches, tree: tree.clone(), server_fetcher, hosted };
@@ -227,6 +236,8 @@ impl Drive {
             quota,
             contents,
             hashes,
+            media,
+            timeline,
             retention,
             past: None,
             past_views: Mutex::default(),
@@ -282,12 +293,16 @@ impl Drive {
         let tree = Tree::new(catalog.clone(), None);
         let files_in_use = Arc::<FilesInUse>::default();
         let commits = self.commits.for_past(catalog.clone(), Locks::new(deps.clone(), files_in_use.clone()));
-        let listing = Listing::new(tree.clone(), Some(catalog.clone()), server.folder_indexes.clone());
+        let media = self.project.media.clone();
+        let listing =
+            Listing::new(tree.clone(), Some(catalog.clone()), server.folder_indexes.clone(), &media);
         let search = Search::new(tree.clone(), server.search_memory.clone());
         let hosted = contents.hosted.clone();
         let project = ProjectState {
             // A hash belongs to its content, so the view computes and stores hashes in the present.
             hashes: Hashes::new(self.project.deps.clone(), hosted.clone(), server.background_hasher.clone()),
+            timeline: Timeline::new(catalog.clone(), media.clone(), server.timeline_memory.clone()),
+            media,
             contents: Contents {
                 chunks: deps.chunks.clone(),
                 caches: server.caches.clone(),
@@ -403,6 +418,16 @@ impl Drive {
     /// Returns the hashes of whole files.
     pub fn hashes(&self) -> &Hashes {
         &self.project.hashes
+    }
+
+    /// Returns the metadata of photos and videos.
+    pub fn media(&self) -> &Media {
+        &self.project.media
+    }
+
+    /// Returns the project's photos and videos by date, regardless of any device's rules.
+    pub fn timeline(&self) -> &Arc<Timeline> {
+        &self.project.timeline
     }
 
     /// Returns the fetcher that downloads chunks from the server, or `None` if this drive is not a mirror.

@@ -9,6 +9,7 @@ use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{ChunkStore, Durability, KvCatalog, Op};
 use larder_testkit::Random;
 use larder_testkit::faulty::{Faults, Faulty};
+use larder_testkit::photos::jpeg;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -192,6 +193,24 @@ fn hash_is_kept_until_its_content_is_purged() {
 }
 
 #[test]
+fn media_metadata_is_read_in_the_background_and_kept_until_its_content_is_purged() {
+    let server = Server::new();
+    for (file, year) in [("kept.jpg", 2017), ("kept.jpg", 2018), ("deleted.jpg", 2019), ("other.txt", 2020)] {
+        server.put(file, &jpeg(&format!("{year}:07:11 12:00:00"), "+02:00"));
+        server.hash_all();
+    }
+    server.commit(Op::Unlink { parent: ROOT, name: name("deleted.jpg"), mode: Unlink::File });
+    let records_a_day_later = || {
+        server.clock.advance(DAY);
+        server.hash_all();
+        server.drive.catalog().records_page(RawTable::Media, None, 99).expect("the index is readable").len()
+    };
+    assert_eq!(records_a_day_later(), 3);
+    server.drive.retention().purge_history_older_than(0).expect("the history is purged");
+    assert_eq!(records_a_day_later(), 1);
+}
+
+#[test]
 fn computes_a_hash_on_request() {
     let server = Server::new();
     let (first, sparse) = server.put_sparse("sparse", 100);
@@ -249,7 +268,10 @@ fn offloaded_files_are_hashed_only_on_request() {
     server.drive = Drive::open(deps, DriveSettings::default()).expect("the drive opens");
     let content = Random::new(1).bytes(2 * MIB);
     server.put("video", &content);
+    let photo = server.put("photo.jpg", &jpeg("2019:07:11 12:00:00", "+02:00"));
     server.hash_all();
+    let photo = server.drive.node(photo).expect("the file exists");
+    assert_eq!(server.drive.media().get(&photo).expect("the index is readable"), None);
     assert_eq!(server.hash("video"), None);
     let hash = server.drive.hashes().compute(&server.manifest_root("video")).expect("the file is readable");
     assert_eq!(hash, Some(ChunkId::from_body(&content)));

@@ -44,9 +44,13 @@ pub(crate) const PARAMETERS: [Parameter; 5] = [
 #[derive(Serialize, ToSchema)]
 pub(crate) struct PlacedEntry {
     /// The ID of the project.
-    project: String,
+    pub project: String,
+    /// When the file was last uploaded, changed or moved. Only in the list of recent files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(required = false, format = DateTime)]
+    pub arrived_at: Option<String>,
     #[serde(flatten)]
-    entry: FileEntry,
+    pub entry: FileEntry,
 }
 
 /// The results of a search.
@@ -175,10 +179,13 @@ pub(crate) fn recent(call: &ApiCall) -> HandlerResult {
         handles.push(project);
         // Truncate after each project, because keeping all results for many projects would take too much
         // memory.
-        found.sort_by_key(|(_, found)| Reverse(found.node.mtime));
+        found.sort_by_key(|(_, found)| Reverse(found.node.ctime));
         found.truncate(limit);
     }
-    let items = describe(call, &handles, &found)?;
+    let mut items = describe(call, &handles, &found)?;
+    for (item, (_, hit)) in items.iter_mut().zip(&found) {
+        item.arrived_at = Some(time::rfc3339(hit.node.ctime));
+    }
     Ok(Reply::ok(&FoundFiles { total: Some(items.len()), items }))
 }
 
@@ -194,7 +201,7 @@ fn describe(
         handles.iter().map(|project| FileDescriber::new(&call.services, project, caller)).collect();
     let to_entry = |(project_index, found): &(usize, SearchHit)| -> Result<PlacedEntry> {
         let entry = describers[*project_index].entry(&found.path, &found.node)?;
-        Ok(PlacedEntry { project: handles[*project_index].id.clone(), entry })
+        Ok(PlacedEntry { project: handles[*project_index].id.clone(), arrived_at: None, entry })
     };
     Ok(found.iter().map(to_entry).collect::<Result<_>>()?)
 }
@@ -226,7 +233,7 @@ pub(crate) fn starred(call: &ApiCall) -> HandlerResult {
         })
     };
     PageRequest::from_call(call, "")?
-        .fill(read, |(project, entry)| Ok(PlacedEntry { project: project.id, entry }))
+        .fill(read, |(project, entry)| Ok(PlacedEntry { project: project.id, arrived_at: None, entry }))
 }
 
 /// Stars or unstars a file or folder.

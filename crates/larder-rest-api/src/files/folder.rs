@@ -13,7 +13,7 @@ use crate::reply::{HandlerResult, Reply};
 use crate::values::entry::FileDescriber;
 use larder_api_common::Failure;
 use larder_core::{DrivePath, Error, ErrorKind, Name, NodeId, Result, Timestamp, name_text, stop};
-use larder_drive::{Drive, ListStart, SortBy, SortOrder, SortedPage};
+use larder_drive::{Drive, ListStart, SortBy, SortOrder};
 use larder_rest_proto::FileEntry;
 use larder_services::ProjectAction;
 use larder_store::DirEntry;
@@ -26,7 +26,7 @@ pub(super) const ENTRY_BYTES: usize = 512;
 
 pub(crate) const PARAMETERS: [Parameter; 9] = [
     ("path", Text, "The folder. Defaults to the project root."),
-    ("sort", OneOf(&["name", "size", "modified_at"]), "The sort key. Folders always come first."),
+    ("sort", OneOf(&["name", "size", "modified_at", "taken_at"]), "The sort key. Folders always come first."),
     ("order", OneOf(&["asc", "desc"]), "Ascending or descending."),
     ("offset", Index, "Start at the entry with this zero-based index."),
     ("from", Text, "Start at this name or name prefix, or at the next file. Only when sorting by name."),
@@ -119,7 +119,8 @@ pub(crate) fn list_below(
         None | Some("name") => SortBy::Name,
         Some("size") => SortBy::Size,
         Some("modified_at") => SortBy::ModifiedAt,
-        Some(_) => return Err(Failure::invalid("sort", "expected name, size or modified_at")),
+        Some("taken_at") => SortBy::TakenAt,
+        Some(_) => return Err(Failure::invalid("sort", "expected name, size, modified_at or taken_at")),
     };
     let is_descending = match query.text("order")?.as_deref() {
         None | Some("asc") => false,
@@ -152,7 +153,7 @@ pub(crate) fn list_below(
     let page = if at.is_some() || only_folders {
         let mut entries = read_all(drive, folder, at)?;
         entries.retain(|entry| !only_folders || entry.node.is_folder());
-        SortedPage::from_entries(&entries, order, start, page_request.limit())
+        handle.drive.listing().page_of(&entries, order, start, page_request.limit())?
     } else {
         drive.listing().page(folder, order, start, page_request.limit())?
     };

@@ -9,6 +9,7 @@
 //! - `drive_call` is the argument of handlers that also work without a server.
 //! - `events` lists and streams a project's events.
 //! - `search` finds files by name in one project, and `cross_project` does so across all projects.
+//! - `photos` lists the photos and videos of all projects by date.
 
 pub(crate) mod archives;
 mod atomic;
@@ -21,6 +22,7 @@ pub(super) mod events;
 pub(super) mod folder;
 pub(super) mod locks;
 pub(crate) mod past;
+pub(super) mod photos;
 mod planned_change;
 pub(super) mod search;
 pub(super) mod trash;

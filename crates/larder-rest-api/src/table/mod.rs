@@ -292,10 +292,13 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         .returns::<cross_project::FoundFiles>(200)
         .large_response(),
     Endpoint::new("GET", "/api/recent", User, cross_project::recent)
-        .summary("Returns the most recently changed files across all projects, newest first.")
+        .summary("Returns the files that recently arrived or changed in any project, newest first.")
         .query(&[cross_project::PARAMETERS[4]])
         .returns::<cross_project::FoundFiles>(200)
         .large_response(),
+    Endpoint::new("GET", "/api/photos", User, files::photos::list)
+        .summary("Lists the photos and videos in all projects by date taken, newest first.")
+        .lists::<cross_project::PlacedEntry>(),
     Endpoint::new("GET", "/api/stars", User, cross_project::starred)
         .summary("Lists the caller's starred files and folders across all projects.")
         .lists::<cross_project::PlacedEntry>(),

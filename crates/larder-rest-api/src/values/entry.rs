@@ -4,8 +4,8 @@
 
 use super::pins::DevicePins;
 use larder_core::{DrivePath, Name, Node, NodeId, NodeKind, ProjectNumber, Result, Role, Timestamp};
-use larder_drive::{AvailabilityEstimator, Drive, LocalState, Lock, is_clutter};
-use larder_rest_proto::{FileEntry, FileType, HoldingDevice, PinningDevice, time};
+use larder_drive::{AvailabilityEstimator, Drive, LocalState, Lock, MediaInfo, is_clutter};
+use larder_rest_proto::{FileEntry, FileType, HoldingDevice, MediaDetails, PinningDevice, time};
 use larder_services::{Caller, HostInfo, ProjectHandle, Services};
 use std::cell::{Cell, OnceCell};
 
@@ -89,8 +89,10 @@ impl<'a> FileDescriber<'a> {
         self.describe(path, node, locks.first())
     }
 
-    /// Like `entry`, but also includes the total size of the files under a folder.
+    /// Like `entry`, but also includes the total size of the files under a folder, and reads the
+    /// metadata of a photo or video if it is still missing.
     pub(crate) fn with_total_size(&self, path: &DrivePath, node: &Node) -> Result<FileEntry> {
+        self.drive.media().read_missing([node])?;
         let total_size =
             if node.is_folder() { self.drive.tree().total_bytes(node.id, MAX_SUMMED_ENTRIES)? } else { None };
         Ok(FileEntry { total_size, ..self.entry(path, node)? })
@@ -142,6 +144,7 @@ impl<'a> FileDescriber<'a> {
             residency: residency.label().to_owned(),
             held_by: hosts.into_iter().map(describe_host).collect(),
             on_devices: self.on_devices(path, node.kind)?,
+            media: self.drive.media().get(node)?.map(describe_media),
         })
     }
 
@@ -177,6 +180,15 @@ impl<'a> FileDescriber<'a> {
 /// Returns the media type for the extension of `name`, as WebDAV does.
 pub(crate) fn media_type(name: &str) -> &'static str {
     mime_guess::from_path(name).first_raw().unwrap_or("application/octet-stream")
+}
+
+fn describe_media(info: MediaInfo) -> MediaDetails {
+    let mut taken_at = info.taken_at.map(time::rfc3339);
+    if info.is_local_time {
+        taken_at = taken_at.map(|text| text.replace('Z', ""));
+    }
+    let (width, height) = info.dimensions.unzip();
+    MediaDetails { taken_at, width, height, camera: info.camera }
 }
 
 fn describe_host(host: HostInfo) -> HoldingDevice {

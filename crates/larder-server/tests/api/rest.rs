@@ -12,6 +12,7 @@ mod history;
 mod idempotency;
 mod invites;
 mod locks;
+mod photos;
 mod schedules;
 mod search;
 mod sessions;

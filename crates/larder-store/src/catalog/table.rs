@@ -51,6 +51,8 @@ pub enum RawTable {
     Hashes = 14,
     /// Users' favorite files and folders, keyed by user name and node.
     Favorites = 15,
+    /// Cached metadata of photos and videos, keyed by the digest of the manifest root. It can be read again.
+    Media = 17,
 }
 
 /// The records of a [`Catalog`](super::Catalog): raw ones, and versioned ones.

@@ -6,7 +6,7 @@
 use super::backlog::{HashBacklog, should_hash};
 use super::content_hasher::ContentHasher;
 use super::{Hashes, commit, store_hash_op};
-use crate::{Clock, DriveDeps};
+use crate::{Clock, DriveDeps, Media};
 use larder_core::{ChunkId, Error, ErrorKind, Result};
 use larder_store::{Catalog, ChunkStore};
 use parking_lot::Mutex;
@@ -16,6 +16,8 @@ use std::time::{Duration, Instant};
 
 /// The time budget of one call to `compute_some`, and also of one project's turn.
 const TIME_SLICE: Duration = Duration::from_millis(10);
+/// The number of photos and videos whose metadata is read and committed in one project's turn.
+const MEDIA_FILES_PER_TURN: usize = 16;
 
 impl Hashes {
     /// Spends about 10 ms hashing large files across all open projects of the server. Returns true if there
@@ -83,9 +85,15 @@ impl Project {
     /// Searches for unhashed content, or hashes part of a file. Returns true if there was nothing to do.
     fn step(&mut self) -> bool {
         let Some((catalog, chunks)) = self.catalog.upgrade().zip(self.chunks.upgrade()) else { return true };
+        if !self.backlog.media_files.is_empty() {
+            self.read_media(&Media { catalog, chunks, clock: self.clock.clone() });
+            return false;
+        }
         if self.current.is_none() {
             match self.backlog.step(&*catalog, &self.clock) {
-                Ok(is_caught_up) if self.backlog.is_empty() => return is_caught_up,
+                Ok(is_caught_up) if self.backlog.is_empty() => {
+                    return is_caught_up && self.backlog.media_files.is_empty();
+                }
                 Ok(_) => {}
                 Err(error) => {
                     tracing::debug!(%error, "failed to scan for unhashed content");
@@ -99,6 +107,15 @@ impl Project {
             tracing::debug!(%error, "failed to hash content");
         }
         false
+    }
+
+    /// Reads the metadata of a few of the queued photos and videos.
+    fn read_media(&mut self, media: &Media) {
+        let queue = &mut self.backlog.media_files;
+        let files = queue.split_off(queue.len().saturating_sub(MEDIA_FILES_PER_TURN));
+        if let Err(error) = media.read_missing(&files) {
+            tracing::debug!(%error, "failed to read media metadata");
+        }
     }
 
     /// Continues hashing the current content, or starts on the smallest queued file.

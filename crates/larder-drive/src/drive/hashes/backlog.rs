@@ -1,11 +1,13 @@
 //! Finds files that have no hash yet, and removes the hashes of content that no longer exists.
 //!
 //! New content is discovered through the change feed. A daily pass over all nodes also catches files that
-//! were missed because the server was down or could not read them.
+//! were missed because the server was down or could not read them. The metadata of photos and videos is
+//! handled in the same way.
 
 use super::content_hasher::needs_record;
 use super::{commit, stored_hash};
 use crate::Clock;
+use crate::drive::media::media_content;
 use crate::events::changes_after;
 use larder_core::{Cursor, ErrorKind, ManifestRoot, Node, NodeId, Result};
 use larder_store::catalog::{OldVersion, RawTable};
@@ -24,12 +26,16 @@ const MAX_QUEUED: usize = 10_000;
 const PASS_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of content digests that a pass tracks (1 MB of memory).
 const MAX_SEEN_DIGESTS: usize = 65_536;
+/// The tables whose records are derived from content, and keyed by its digest.
+const DERIVED_TABLES: [RawTable; 2] = [RawTable::Hashes, RawTable::Media];
 
 /// The files of a project whose contents have no hash yet.
 #[derive(Default)]
 pub(super) struct HashBacklog {
     /// Queued files by size and id. Small files go first, so a large file delays only larger files.
     queue: BTreeSet<(u64, NodeId)>,
+    /// The photos and videos that the last step came across. The caller takes them before the next step.
+    pub media_files: Vec<Node>,
     /// Current position in the change feed. `None` before the first pass.
     cursor: Option<Cursor>,
     pass: Option<Pass>,
@@ -89,12 +95,15 @@ impl HashBacklog {
     }
 
     fn add(&mut self, catalog: &dyn Catalog, node: &Node) -> Result<()> {
-        let Some(root) = node.manifest_root().filter(|root| needs_record(root)) else { return Ok(()) };
+        let Some(root) = content_with_records(node) else { return Ok(()) };
         if let Some(pass) = &mut self.pass {
             pass.seen.add(root);
         }
         // A deleted file is checked again if it is restored.
         let is_visible = node.nlink > 0 && !node.draft;
+        if is_visible && media_content(node).is_some() {
+            self.media_files.push(node.clone());
+        }
         if !is_visible || !should_hash(catalog, root)? {
             return Ok(());
         }
@@ -128,7 +137,7 @@ impl HashBacklog {
             added?;
         } else if !pass.is_complete {
             self.pass = None;
-        } else if pass.remove_stale_hashes(catalog, clock)? {
+        } else if pass.remove_stale_records(catalog, clock)? {
             self.next_digest = pass.seen.last.wrapping_add(1);
             self.pass = None;
         }
@@ -139,6 +148,11 @@ impl HashBacklog {
 /// Returns true if the content under `root` should be hashed in the background.
 pub(super) fn should_hash(catalog: &dyn Catalog, root: &ManifestRoot) -> Result<bool> {
     Ok(needs_record(root) && root.size_bytes <= MAX_BACKGROUND_BYTES && stored_hash(catalog, root)?.is_none())
+}
+
+/// Returns the content of a node, if it can have a record in one of the [`DERIVED_TABLES`].
+fn content_with_records(node: &Node) -> Option<&ManifestRoot> {
+    media_content(node).or(node.manifest_root().filter(|root| needs_record(root)))
 }
 
 /// Returns the node whose content may be new as a result of `change`.
@@ -161,7 +175,9 @@ struct Pass {
     /// False after any read failure, in which case the pass removes no hashes.
     is_complete: bool,
     seen: SeenDigests,
-    /// Key of the last stored hash that was checked against `seen`.
+    /// The number of [`DERIVED_TABLES`] that were checked against `seen`.
+    checked_tables: usize,
+    /// Key of the last record in the next table that was checked against `seen`.
     last_checked_key: Option<Vec<u8>>,
 }
 
@@ -173,6 +189,7 @@ impl Pass {
             last_version: None,
             is_complete: true,
             seen,
+            checked_tables: 0,
             last_checked_key: None,
         }
     }
@@ -195,8 +212,8 @@ impl Pass {
                 .and_then(|node| Ok((earlier_versions(catalog, &node, resume_after.as_ref())?, node)))
             {
                 Ok((versions, node)) => {
-                    let roots = versions.iter().filter_map(|old| old.node.manifest_root());
-                    roots.filter(|root| needs_record(root)).for_each(|root| self.seen.add(root));
+                    let roots = versions.iter().filter_map(|old| content_with_records(&old.node));
+                    roots.for_each(|root| self.seen.add(root));
                     read += versions.len();
                     if versions.len() == PAGE_SIZE {
                         self.last_version = versions.last().cloned();
@@ -217,12 +234,12 @@ impl Pass {
         Ok(nodes)
     }
 
-    /// Checks one page of stored hashes and removes the hashes whose content was not seen. Returns true after
+    /// Checks one page of derived records and removes those whose content was not seen. Returns true after
     /// the last page.
-    fn remove_stale_hashes(&mut self, catalog: &dyn Catalog, clock: &Clock) -> Result<bool> {
-        let page = catalog.records_page(RawTable::Hashes, self.last_checked_key.as_deref(), PAGE_SIZE)?;
+    fn remove_stale_records(&mut self, catalog: &dyn Catalog, clock: &Clock) -> Result<bool> {
+        let table = DERIVED_TABLES[self.checked_tables];
+        let page = catalog.records_page(table, self.last_checked_key.as_deref(), PAGE_SIZE)?;
         let stale = page.iter().filter(|(key, _)| !self.seen.may_contain(key));
-        let table = RawTable::Hashes;
         let ops: Vec<Op> =
             stale.map(|(key, _)| Op::SetRecord { table, key: key.clone(), value: None }).collect();
         if !ops.is_empty() {
@@ -230,7 +247,11 @@ impl Pass {
             commit(catalog, clock.now(), ops)?;
         }
         self.last_checked_key = page.last().map(|(key, _)| key.clone());
-        Ok(page.len() < PAGE_SIZE)
+        if page.len() < PAGE_SIZE {
+            self.checked_tables += 1;
+            self.last_checked_key = None;
+        }
+        Ok(self.checked_tables == DERIVED_TABLES.len())
     }
 }
 

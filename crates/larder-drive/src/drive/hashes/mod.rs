@@ -10,6 +10,8 @@
 //! - `content_hasher` reads and hashes content.
 //! - `backlog` finds files without a hash, and removes stale hashes.
 //! - `background` drives both in short steps.
+//!
+//! The same background task reads and removes the metadata of photos and videos (see `media`).
 
 mod background;
 mod backlog;

@@ -6,7 +6,8 @@ use super::natural::NaturalName;
 use crate::names::{folded, is_clutter};
 use larder_core::{Name, Node};
 
-/// All sort orders, in the order in which [`SortBy`] declares them.
+/// The sort orders, in the order in which [`SortBy`] declares them. Entries have only one time, so sorting by
+/// the date taken needs a separate set of entries.
 const ALL_ORDERS: [SortBy; 3] = [SortBy::Name, SortBy::Size, SortBy::ModifiedAt];
 /// Size of an entry's header, which holds its [`SortValues`] and the lengths of both forms of its name.
 const HEADER_BYTES: usize = 19;
@@ -196,7 +197,7 @@ impl Entries {
         let number = match sort_by {
             SortBy::Name => 0,
             SortBy::Size => numbers[0],
-            SortBy::ModifiedAt => numbers[1],
+            SortBy::ModifiedAt | SortBy::TakenAt => numbers[1],
         };
         SortKey { is_file, number, name: NaturalName { bytes, folded } }
     }

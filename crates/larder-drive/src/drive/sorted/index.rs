@@ -3,11 +3,13 @@
 
 use super::entries::{SortKey, SortedEntries, folded_name, sort_values};
 use super::natural::NaturalName;
-use super::{ListStart, SortOrder};
+use super::{ListStart, SortBy, SortOrder};
+use crate::Media;
 use crate::events::changes_after;
 use larder_core::{Cursor, Error, ErrorKind, Name, NodeId, Result, existing, stop};
 use larder_store::{Catalog, CatalogChange, DirEntry};
 use std::collections::HashSet;
+use std::sync::Weak;
 use std::time::Instant;
 
 /// Memory limit in bytes for one index (7 to 10 million entries with 20-character names).
@@ -34,6 +36,8 @@ impl IndexQuery<'_> {
     /// Returns the requested page of `entries`.
     pub fn run(self, entries: &SortedEntries) -> IndexPage {
         let Self { order: SortOrder { by: sort_by, is_descending }, start, limit } = self;
+        // For this order, the entries hold the date taken in place of the mtime.
+        let sort_by = if sort_by == SortBy::TakenAt { SortBy::ModifiedAt } else { sort_by };
         let total = entries.len();
         let folders = entries.folder_count();
         // Descending order mirrors the folders and the files separately, so that the folders stay first.
@@ -98,6 +102,8 @@ pub(super) struct FolderIndex {
     /// The number of changes that were read since the index was last up to date.
     replayed_changes: usize,
     entries: SortedEntries,
+    /// Set if the index holds the date taken in place of the mtime.
+    pub media: Weak<Media>,
 }
 
 impl FolderIndex {
@@ -113,6 +119,7 @@ impl FolderIndex {
             cursor,
             replayed_changes: 0,
             entries: SortedEntries::default(),
+            media: Weak::new(),
         })
     }
 
@@ -145,7 +152,8 @@ impl FolderIndex {
     /// Reads the next page of the folder. Returns true if the whole folder fit in the first page, in which
     /// case the index is already a consistent snapshot.
     fn scan_page(&mut self, catalog: &dyn Catalog) -> Result<bool> {
-        let page = catalog.list(self.folder, self.last_name.as_ref(), self.batch_size)?;
+        let mut page = catalog.list(self.folder, self.last_name.as_ref(), self.batch_size)?;
+        self.replace_mtimes(&mut page)?;
         let is_first = self.last_name.is_none();
         self.is_scanned = page.len() < self.batch_size;
         self.last_name = page.last().map(|entry| entry.name.clone());
@@ -174,9 +182,16 @@ impl FolderIndex {
             return self.reset(catalog);
         }
         let mut changed = Vec::new();
+        let mut present = Vec::new();
         for name in self.changed_names(catalog, changes)? {
-            let node = existing(catalog.lookup(self.folder, &name))?;
-            let values = node.and_then(|node| sort_values(&name, &node));
+            match existing(catalog.lookup(self.folder, &name))? {
+                Some(node) => present.push(DirEntry { name, node }),
+                None => changed.push((name, None)),
+            }
+        }
+        self.replace_mtimes(&mut present)?;
+        for DirEntry { name, node } in present {
+            let values = sort_values(&name, &node);
             changed.push((name, values));
         }
         self.entries.apply_changes(&changed);
@@ -187,9 +202,13 @@ impl FolderIndex {
         Ok(is_end)
     }
 
+    fn replace_mtimes(&self, entries: &mut [DirEntry]) -> Result<()> {
+        self.media.upgrade().map_or(Ok(()), |media| media.replace_mtimes(entries))
+    }
+
     /// Forgets all entries. Returns false: the index is not up to date.
     fn reset(&mut self, catalog: &dyn Catalog) -> Result<bool> {
-        *self = Self::new(self.folder, self.batch_size, catalog)?;
+        *self = Self { media: self.media.clone(), ..Self::new(self.folder, self.batch_size, catalog)? };
         Ok(false)
     }
 

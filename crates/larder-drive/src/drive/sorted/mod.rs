@@ -10,9 +10,9 @@ mod entries;
 mod index;
 mod natural;
 
-use crate::Tree;
 use crate::indexing::{INDEXING_TIMEOUT, lock_index};
 use crate::names::is_clutter;
+use crate::{Media, Tree};
 use entries::{SortedEntries, sort_values};
 use index::{FolderIndex, IndexPage, IndexQuery, IndexSize};
 use larder_core::{Error, Name, NodeId, Result, existing};
@@ -39,6 +39,8 @@ pub enum SortBy {
     Size,
     /// When the content changed.
     ModifiedAt,
+    /// When a photo or video was taken. Other entries sort by when they changed.
+    TakenAt,
 }
 
 /// An order of the entries of a folder. Folders precede files in both directions.
@@ -77,30 +79,13 @@ pub struct SortedPage {
     pub total: usize,
 }
 
-impl SortedPage {
-    /// Like [`Listing::page`], but for entries that the caller has read, such as those of a past time.
-    pub fn from_entries(all: &[DirEntry], order: SortOrder, start: ListStart<'_>, limit: usize) -> Self {
-        let mut sorted = SortedEntries::default();
-        let mut by_name = HashMap::new();
-        for entry in all {
-            if let Some(values) = sort_values(&entry.name, &entry.node) {
-                sorted.push(&entry.name, values);
-                by_name.insert(&entry.name, entry);
-            }
-        }
-        sorted.sort();
-        let IndexPage { names, next, offset, total } = IndexQuery { order, start, limit }.run(&sorted);
-        let items = names.iter().map(|name| by_name[name].clone()).collect();
-        Self { items, next, offset, total }
-    }
-}
-
 /// Lists the folders of a project in pages, in any order.
 pub struct Listing {
     tree: Tree,
     /// The catalog, not filtered by any device's rules. `None` on a device, whose catalog is a mirror.
     server_catalog: Option<Arc<dyn Catalog>>,
     index_cache: Arc<FolderIndexCache>,
+    media: Arc<Media>,
 }
 
 impl Listing {
@@ -108,13 +93,14 @@ impl Listing {
         tree: Tree,
         server_catalog: Option<Arc<dyn Catalog>>,
         index_cache: Arc<FolderIndexCache>,
+        media: &Arc<Media>,
     ) -> Self {
-        Self { tree, server_catalog, index_cache }
+        Self { tree, server_catalog, index_cache, media: media.clone() }
     }
 
     /// Returns a listing for a view of the drive, which lists only what `tree` shows.
     pub(super) fn for_view(&self, tree: Tree) -> Self {
-        Self::new(tree, self.server_catalog.clone(), self.index_cache.clone())
+        Self::new(tree, self.server_catalog.clone(), self.index_cache.clone(), &self.media)
     }
 
     /// Returns up to `limit` entries of a folder.
@@ -135,7 +121,8 @@ impl Listing {
         let Some(catalog) = &self.server_catalog else {
             return Err(Error::unsupported("only a server supports paginated listings"));
         };
-        let key = IndexedFolder { project: Arc::downgrade(catalog), folder };
+        let has_dates_taken = order.by == SortBy::TakenAt;
+        let key = IndexedFolder { project: Arc::downgrade(catalog), folder, has_dates_taken };
         let page = self.index_page(&**catalog, key, IndexQuery { order, start, limit })?;
         let IndexPage { names, next, offset, total } = page;
         let mut items = Vec::with_capacity(names.len());
@@ -143,6 +130,35 @@ impl Listing {
             // The entry may have been removed a moment ago, or be hidden by a device's rules.
             items.extend(existing(self.tree.lookup(folder, &name))?.map(|node| DirEntry { name, node }));
         }
+        Ok(SortedPage { items, next, offset, total })
+    }
+
+    /// Like [`Listing::page`], but for entries that the caller has read, such as those of a past time.
+    pub fn page_of(
+        &self,
+        all: &[DirEntry],
+        order: SortOrder,
+        start: ListStart<'_>,
+        limit: usize,
+    ) -> Result<SortedPage> {
+        let mut sorted = SortedEntries::default();
+        let mut by_name = HashMap::new();
+        if order.by == SortBy::TakenAt {
+            self.media.read_missing(all.iter().map(|entry| &entry.node))?;
+        }
+        for entry in all {
+            let mut node = entry.node.clone();
+            if order.by == SortBy::TakenAt {
+                node.mtime = self.media.date(&node)?;
+            }
+            if let Some(values) = sort_values(&entry.name, &node) {
+                sorted.push(&entry.name, values);
+                by_name.insert(&entry.name, entry);
+            }
+        }
+        sorted.sort();
+        let IndexPage { names, next, offset, total } = IndexQuery { order, start, limit }.run(&sorted);
+        let items = names.iter().map(|name| by_name[name].clone()).collect();
         Ok(SortedPage { items, next, offset, total })
     }
 
@@ -155,7 +171,7 @@ impl Listing {
         let Some(catalog) = &self.server_catalog else {
             return Err(Error::unsupported("only a server can count names"));
         };
-        let key = IndexedFolder { project: Arc::downgrade(catalog), folder };
+        let key = IndexedFolder { project: Arc::downgrade(catalog), folder, has_dates_taken: false };
         if let Some(count) = self.index_cache.count(&key, &**catalog) {
             return Ok(Some(count));
         }
@@ -178,6 +194,9 @@ impl Listing {
             Some(index) => index,
             None => {
                 let mut index = FolderIndex::new(key.folder, PAGE_SIZE, catalog)?;
+                if key.has_dates_taken {
+                    index.media = Arc::downgrade(&self.media);
+                }
                 if index.step(catalog)? {
                     return Ok(index.page(query));
                 }
@@ -226,11 +245,15 @@ struct IndexedFolder {
     /// Identifies the project, because nodes of different projects can have the same id.
     project: Weak<dyn Catalog>,
     folder: NodeId,
+    /// Dates taken have their own index, so that other listings never wait for files to be read.
+    has_dates_taken: bool,
 }
 
 impl IndexedFolder {
     fn is_same(&self, other: &Self) -> bool {
-        self.folder == other.folder && self.project.ptr_eq(&other.project)
+        self.folder == other.folder
+            && self.has_dates_taken == other.has_dates_taken
+            && self.project.ptr_eq(&other.project)
     }
 }
 

@@ -105,7 +105,7 @@ impl Fixture {
         all.sort_by_key(|DirEntry { name, node }| match order.by {
             SortBy::Name => (0, name_rank(name)),
             SortBy::Size => (node.size_bytes() as i64, name_rank(name)),
-            SortBy::ModifiedAt => (node.mtime.0, name_rank(name)),
+            SortBy::ModifiedAt | SortBy::TakenAt => (node.mtime.0, name_rank(name)),
         });
         if order.is_descending {
             all.reverse();
@@ -214,7 +214,7 @@ fn slow_scan_resumes_across_calls() {
 }
 
 fn folder_key(folder: u64) -> IndexedFolder {
-    IndexedFolder { project: Weak::<KvCatalog>::new(), folder: NodeId(folder) }
+    IndexedFolder { project: Weak::<KvCatalog>::new(), folder: NodeId(folder), has_dates_taken: false }
 }
 
 #[test]

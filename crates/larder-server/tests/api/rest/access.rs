@@ -116,6 +116,7 @@ const EXPECTED: &[(&str, Row)] = &[
     ("GET /api/projects/{project}/search", READ_FILES),
     ("GET /api/search?q=a", READ),
     ("GET /api/recent", READ),
+    ("GET /api/photos", READ),
     ("GET /api/stars", READ),
     ("PUT /api/projects/{project}/stars/{id}", WRITE_FILES),
     ("DELETE /api/projects/{project}/stars/{id}", WRITE_FILES),

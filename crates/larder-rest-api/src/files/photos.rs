@@ -1,0 +1,82 @@
+//! Lists the photos and videos in all of a caller's projects, by merging the projects' timelines.
+
+use super::cross_project::PlacedEntry;
+use super::folder::ENTRY_BYTES;
+use super::open_named_project;
+use crate::call::ApiCall;
+use crate::page::{MAX_PAGE_TEXT_BYTES, PageRequest, invalid_cursor};
+use crate::reply::HandlerResult;
+use crate::values::entry::FileDescriber;
+use larder_core::{DrivePath, NodeId, Result, Timestamp, existing, stop};
+use larder_drive::is_media_name;
+use larder_services::{ProjectAction, ProjectHandle, RecordPage};
+use larder_store::catalog::RecordCursor;
+
+/// The sort key of a photo, which is also the cursor: its date, node id and project ID.
+type Position = (Timestamp, NodeId, String);
+
+/// Returns one page of photos and videos, newest first.
+pub(crate) fn list(call: &ApiCall) -> HandlerResult {
+    let caller = call.require_caller()?;
+    let mut handles = Vec::new();
+    for project in call.services.access().visible_projects(caller)?.iter() {
+        handles.push(open_named_project(&call.services, caller, &project.id, ProjectAction::Read)?);
+    }
+    let describers: Vec<_> =
+        handles.iter().map(|handle| FileDescriber::new(&call.services, handle, caller)).collect();
+    let read = |after: Option<&RecordCursor>, limit: usize| -> Result<RecordPage<PlacedEntry>> {
+        let after = after.map(|cursor| serde_json::from_slice::<Position>(&cursor.0)).transpose();
+        let newest = merge_timelines(&handles, after.map_err(|_| invalid_cursor())?.as_ref(), limit)?;
+        let mut items = Vec::new();
+        let mut text_bytes = 0;
+        for (count, (position, index)) in newest.iter().enumerate() {
+            stop::check()?;
+            let (_, id, project) = position;
+            let drive = &handles[*index].drive;
+            // A file without a path is deleted or hidden from this caller.
+            if let Some(path) = existing(drive.path_of(*id))?.filter(is_listed)
+                && let Some(node) = existing(drive.node(*id))?
+            {
+                let entry = describers[*index].entry(&path, &node)?;
+                text_bytes += entry.path.len() + ENTRY_BYTES;
+                items.push(PlacedEntry { project: project.clone(), arrived_at: None, entry });
+            }
+            if count + 1 == limit || text_bytes >= MAX_PAGE_TEXT_BYTES {
+                let cursor = serde_json::to_vec(position).expect("plain values always encode");
+                return Ok(RecordPage { items, next: Some(RecordCursor(cursor)) });
+            }
+        }
+        Ok(RecordPage { items, next: None })
+    };
+    PageRequest::from_call(call, "")?.single_read().fill(read, Ok)
+}
+
+/// Returns up to `limit` positions that follow `after`, each with the index of its project in `handles`.
+fn merge_timelines(
+    handles: &[ProjectHandle],
+    after: Option<&Position>,
+    limit: usize,
+) -> Result<Vec<(Position, usize)>> {
+    let mut newest = Vec::new();
+    for (index, handle) in handles.iter().enumerate() {
+        let end = match after {
+            None => (Timestamp(i64::MAX), NodeId(u64::MAX)),
+            // A file in another project can have the same date and node id.
+            Some((date, id, project)) => {
+                (*date, NodeId(id.0.saturating_add(u64::from(handle.id < *project))))
+            }
+        };
+        for (date, id) in handle.drive.timeline().before(end, limit)? {
+            newest.push(((date, id, handle.id.clone()), index));
+        }
+        newest.sort_by(|a, b| b.cmp(a));
+        newest.truncate(limit);
+    }
+    Ok(newest)
+}
+
+/// Returns false for hidden files and folders, such as Finder's `._a.jpg` and applications' caches.
+fn is_listed(path: &DrivePath) -> bool {
+    let names = path.names();
+    names.last().is_some_and(is_media_name) && !names.iter().any(|name| name.as_bytes().starts_with(b"."))
+}
