@@ -45,6 +45,7 @@ mod sandbox;
 mod tool;
 
 pub use decoder::decoder;
+pub use tool::missing_decoders;
 
 use bytes::Bytes;
 use cache::ThumbnailCache;
@@ -61,6 +62,8 @@ use tool::ExternalTool;
 const MAX_IMAGE_BYTES: u64 = 64 << 20;
 /// The maximum number of undecodable contents that are remembered. On overflow, all are forgotten.
 const MAX_UNDECODABLE: usize = 20_000;
+/// Part of the name of each cached thumbnail. Increase it to discard thumbnails that were rendered wrongly.
+const REVISION: &str = "2";
 
 /// The size of a thumbnail, given as the length of its longer side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -118,11 +121,13 @@ pub struct ThumbnailKey {
 
 impl ThumbnailKey {
     fn file_name(&self, size: ThumbnailSize) -> String {
-        format!("{}-{}-{}-{}", hex::encode(&self.digest), self.project, self.node.0, size.pixels())
+        format!("{}-{}-{}-{}-{REVISION}", hex::encode(&self.digest), self.project, self.node.0, size.pixels())
     }
 
     fn from_file_name(name: &str) -> Option<Self> {
-        let [digest, project, node, _] = name.split('-').collect::<Vec<_>>()[..] else { return None };
+        let [digest, project, node, _, REVISION] = name.split('-').collect::<Vec<_>>()[..] else {
+            return None;
+        };
         let digest = hex::decode(digest)?.try_into().ok()?;
         Some(Self { project: project.parse().ok()?, node: NodeId(node.parse().ok()?), digest })
     }
@@ -145,7 +150,8 @@ pub fn remove_stale(folder: &Path, is_current: &dyn Fn(ThumbnailKey) -> bool) ->
 pub fn self_test() -> Result<()> {
     const ONE_PIXEL_GIF: &[u8] =
         b"GIF89a\x01\0\x01\0\x80\0\0\0\0\0\xff\xff\xff,\0\0\0\0\x01\0\x01\0\0\x02\x02\x44\x01\0;";
-    let thumbnail = process::generate(ThumbnailSize::Row, |input| process::write(ONE_PIXEL_GIF, input))?;
+    let thumbnail =
+        process::generate(ThumbnailSize::Row, false, |input| process::write(ONE_PIXEL_GIF, input))?;
     thumbnail.map(drop).ok_or_else(|| Error::unavailable("the thumbnail decoder failed on a valid image"))
 }
 
@@ -213,16 +219,19 @@ impl Thumbnails {
         }
         let first_bytes = content.read(0)?;
         let is_image = render::is_supported(&first_bytes) && content.size_bytes() <= MAX_IMAGE_BYTES;
-        let tool = ExternalTool::for_content(&first_bytes);
-        if !is_image && tool.is_none() {
+        let tools = ExternalTool::for_content(&first_bytes, content.size_bytes());
+        if !is_image && tools.is_empty() {
             return Ok(None);
         }
         let thumbnail = {
             let _permit = self.cpus.acquire(user)?;
-            match tool.map(|tool| tool.extract_image(content)).transpose()? {
-                None => process::generate(size, |input| process::send(content, input))?,
-                Some(Some(image)) => process::generate(size, |input| process::write(&image, input))?,
-                Some(None) => None,
+            if is_image {
+                process::generate(size, false, |input| process::send(content, input))?
+            } else if let Some(image) = tool::extract_image(&tools, content)? {
+                // Tools rotate the pixels, but heif-thumbnailer also copies the Exif orientation.
+                process::generate(size, true, |input| process::write(&image, input))?
+            } else {
+                None
             }
         };
         if let Some(thumbnail) = &thumbnail {

@@ -13,6 +13,8 @@ use std::time::Duration;
 
 /// The `argv[0]` by which the child process recognizes its role.
 pub(crate) const PROCESS_NAME: &str = "larder-thumbnail";
+/// The argument after the size that tells the child process to ignore the image's orientation.
+pub(crate) const UPRIGHT: &str = "upright";
 /// The exit status of a child process that cannot enter its sandbox or execute its tool. The dynamic linker
 /// uses the same status for a missing library.
 pub(crate) const CANNOT_START: u8 = 127;
@@ -42,16 +44,18 @@ pub(crate) fn command(task: &str) -> Command {
     command
 }
 
-/// Returns a thumbnail of the image that `write_input` writes, or `None` if the image cannot be decoded.
+/// Returns a thumbnail of the image that `write_input` writes, or `None` if the image cannot be decoded. If
+/// `is_upright` is true, the orientation in the image's metadata is ignored.
 ///
 /// # Errors
 /// Errors from `write_input` and [`collect_output`].
 pub(crate) fn generate(
     size: ThumbnailSize,
+    is_upright: bool,
     write_input: impl FnOnce(&mut dyn Write) -> Result<()>,
 ) -> Result<Option<Vec<u8>>> {
     let mut command = command(&size.pixels().to_string());
-    let started = command.stdin(Stdio::piped()).spawn();
+    let started = command.args(is_upright.then_some(UPRIGHT)).stdin(Stdio::piped()).spawn();
     let mut decoder = DecoderProcess(started.map_err(|e| Error::io("making a thumbnail", e))?);
     let mut input = decoder.0.stdin.take().expect("stdin is piped");
     write_input(&mut input)?;

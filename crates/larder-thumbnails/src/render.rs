@@ -8,7 +8,7 @@ use image::{
 };
 use jpeg_decoder::PixelFormat;
 use std::error::Error;
-use std::io::Cursor;
+use std::io::{Cursor, Read};
 
 /// The JPEG quality, from 1 to 100. At 80, a face that is 20 pixels across is still recognizable as a face.
 const QUALITY: u8 = 80;
@@ -31,18 +31,28 @@ pub(crate) fn is_supported(first_bytes: &[u8]) -> bool {
 }
 
 /// Scales an image so that its longer side is at most `size`, rotates it upright, and encodes it as JPEG or
-/// PNG.
-pub(crate) fn thumbnail(content: &[u8], size: ThumbnailSize) -> Result<Vec<u8>, Box<dyn Error>> {
+/// PNG. If `is_upright` is true, the orientation in the metadata is ignored.
+pub(crate) fn thumbnail(
+    content: &[u8],
+    size: ThumbnailSize,
+    is_upright: bool,
+) -> Result<Vec<u8>, Box<dyn Error>> {
     let is_jpeg = image::guess_format(content)? == ImageFormat::Jpeg;
-    let DecodedImage { pixels, orientation, profile } =
-        if is_jpeg { decode_jpeg(content, size)? } else { decode_other(content)? };
+    let DecodedImage { pixels, orientation, profile } = if is_jpeg {
+        // The second decoder is slower, but tolerates more flaws.
+        decode_jpeg(content, size).or_else(|_| decode_other(content))?
+    } else {
+        decode_other(content)?
+    };
     let max_pixels = size.pixels();
     let mut thumbnail = if pixels.width().max(pixels.height()) > max_pixels {
         pixels.thumbnail(max_pixels, max_pixels)
     } else {
         pixels
     };
-    thumbnail.apply_orientation(orientation);
+    if !is_upright {
+        thumbnail.apply_orientation(orientation);
+    }
     let mut encoded = Vec::new();
     if thumbnail.color().has_alpha() && thumbnail.pixels().any(|(_, _, color)| color.0[3] < u8::MAX) {
         thumbnail.into_rgba8().write_to(&mut Cursor::new(&mut encoded), ImageFormat::Png)?;
@@ -60,7 +70,8 @@ pub(crate) fn thumbnail(content: &[u8], size: ThumbnailSize) -> Result<Vec<u8>, 
 /// Decodes a JPEG at reduced resolution. The decoder offers four scales, and this uses the smallest one that
 /// is large enough for `size`, which takes a fraction of the time and memory of a full decode.
 fn decode_jpeg(content: &[u8], size: ThumbnailSize) -> Result<DecodedImage, Box<dyn Error>> {
-    let mut decoder = jpeg_decoder::Decoder::new(content);
+    // Some cameras omit the marker for the end of the image.
+    let mut decoder = jpeg_decoder::Decoder::new(content.chain(&b"\xff\xd9"[..]));
     let pixels = size.pixels() as u16;
     let (width, height): (u32, u32) =
         decoder.scale(pixels, pixels).map(|(width, height)| (width.into(), height.into()))?;
@@ -77,12 +88,22 @@ fn decode_jpeg(content: &[u8], size: ThumbnailSize) -> Result<DecodedImage, Box<
     };
     Ok(DecodedImage {
         pixels: colors.ok_or("too few pixels")?,
-        orientation: decoder
-            .exif_data()
-            .and_then(Orientation::from_exif_chunk)
-            .unwrap_or(Orientation::NoTransforms),
+        orientation: read_orientation(decoder.exif_data(), decoder.xmp_data()),
         profile: decoder.icc_profile().filter(|_| format == PixelFormat::RGB24),
     })
+}
+
+/// Returns the orientation from the Exif data, or else from the XMP data.
+fn read_orientation(exif: Option<&[u8]>, xmp: Option<&[u8]>) -> Orientation {
+    // Some programs keep the prefix that Exif data has in a JPEG when they write WebP.
+    let exif = exif.map(|exif| exif.strip_prefix(b"Exif\0\0").unwrap_or(exif));
+    let from_xmp = || {
+        let text = String::from_utf8_lossy(xmp?);
+        // The value is either an attribute or the text of an element.
+        let value = text.split_once("tiff:Orientation")?.1.trim_start_matches(['=', '"', '\'', '>']);
+        Orientation::from_exif(value.get(..1)?.parse().ok()?)
+    };
+    exif.and_then(Orientation::from_exif_chunk).or_else(from_xmp).unwrap_or(Orientation::NoTransforms)
 }
 
 /// Converts CMYK pixels to RGB.
@@ -96,7 +117,8 @@ fn cmyk_to_rgb(inks: &[u8]) -> Vec<u8> {
 
 fn decode_other(content: &[u8]) -> Result<DecodedImage, Box<dyn Error>> {
     let mut decoder = ImageReader::new(Cursor::new(content)).with_guessed_format()?.into_decoder()?;
-    let orientation = decoder.orientation()?;
+    let [exif, xmp] = [decoder.exif_metadata(), decoder.xmp_metadata()].map(Result::unwrap_or_default);
+    let orientation = read_orientation(exif.as_deref(), xmp.as_deref());
     let profile = decoder.icc_profile()?;
     Ok(DecodedImage { pixels: DynamicImage::from_decoder(decoder)?, orientation, profile })
 }
@@ -127,11 +149,28 @@ mod tests {
     }
 
     #[test]
+    fn the_orientation_is_found_in_prefixed_exif_and_in_xmp() {
+        let jpeg = with_exif_rotation(b"\xff\xd8");
+        assert_eq!(read_orientation(Some(&jpeg[6..]), None), Orientation::Rotate90);
+        for xmp in ["<a tiff:Orientation='6'/>", "<tiff:Orientation>6</tiff:Orientation>"] {
+            assert_eq!(read_orientation(None, Some(xmp.as_bytes())), Orientation::Rotate90);
+        }
+    }
+
+    #[test]
+    fn upright_images_are_not_rotated_again_and_the_end_marker_is_optional() {
+        let source = DynamicImage::from(two_color_image(60, 40, 255)).into_rgb8();
+        let jpeg = with_exif_rotation(&encoded(&source.into(), ImageFormat::Jpeg));
+        let bytes = thumbnail(&jpeg[..jpeg.len() - 2], ThumbnailSize::Row, true).expect("it is an image");
+        assert_eq!(image::load_from_memory(&bytes).expect("the thumbnail decodes").dimensions(), (60, 40));
+    }
+
+    #[test]
     fn thumbnails_are_scaled_upright_and_keep_their_aspect_ratio() {
         let source = DynamicImage::from(two_color_image(1200, 800, 255).clone()).into_rgb8();
         let jpeg = encoded(&source.into(), ImageFormat::Jpeg);
         let decoded_thumbnail = |content: &[u8], size| {
-            let bytes = thumbnail(content, size).expect("the content is an image");
+            let bytes = thumbnail(content, size, false).expect("the content is an image");
             let format = image::guess_format(&bytes).expect("it has a format");
             let img = image::load_from_memory(&bytes).expect("the thumbnail decodes").into_rgb8();
             (format, img.dimensions(), img)

@@ -1,4 +1,4 @@
-//! Extracts an image from content that has no Rust decoder: the first frame of a video, the cover art of an
+//! Extracts an image from content that has no Rust decoder: an early frame of a video, the cover art of an
 //! audio file, or the first page of a document. This uses an external tool, if one is installed, in a sandbox
 //! that can read only installed software and the content.
 
@@ -12,7 +12,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 /// The number of bytes read from each end of the content. A video's frame index is at one of the ends, and
 /// takes about 5 MB for a two-hour video.
@@ -20,64 +20,126 @@ const END_BYTES: u64 = 16 << 20;
 
 /// An external tool that reads standard input and writes a PNG of at most 1024 pixels per side.
 pub(crate) struct ExternalTool {
+    /// The task argument by which the child process recognizes the tool.
+    task: &'static str,
     /// The path at which Debian and other distributions install the tool.
     path: &'static str,
-    /// The arguments, separated by spaces.
-    arguments: &'static str,
+    /// Groups of arguments, each separated by spaces.
+    arguments: &'static [&'static str],
 }
 
-const FFMPEG: ExternalTool = ExternalTool {
-    path: "/usr/bin/ffmpeg",
-    // Without the whitelist, content that starts with an ID3 tag could select any of ffmpeg's 350 formats.
-    arguments: "-v error -threads 1 -format_whitelist mov,matroska,avi,mp3,aac,flac,ogg \
-        -i /proc/self/fd/0 -frames:v 1 \
-        -vf scale='min(1024,iw)':'min(1024,ih)':force_original_aspect_ratio=decrease \
-        -threads 1 -c:v png -f image2pipe pipe:1",
+const FFMPEG_PATH: &str = "/usr/bin/ffmpeg";
+/// Without the whitelist, content that starts with an ID3 tag could select any of ffmpeg's 350 formats.
+const FFMPEG_INPUT: &str = "-v error -threads 1 \
+    -format_whitelist mov,matroska,avi,asf,mpegts,mp3,aac,flac,ogg,tiff_pipe,bmp_pipe -i /proc/self/fd/0";
+const FFMPEG_SCALE: &str = "-vf scale='min(1024,iw)':'min(1024,ih)':force_original_aspect_ratio=decrease";
+const FFMPEG_OUTPUT: &str = "-frames:v 1 -threads 1 -c:v png -f image2pipe pipe:1";
+
+const FIRST_FRAME: ExternalTool = ExternalTool {
+    task: "first-frame",
+    path: FFMPEG_PATH,
+    arguments: &[FFMPEG_INPUT, FFMPEG_SCALE, FFMPEG_OUTPUT],
 };
-/// The tool for HEIC images, which consist of tiles. ffmpeg would show only one of the tiles. The embedded
-/// thumbnail is not used, because it would look blurry.
+/// Writes nothing if 98% of the first frame is black, as in a video that fades in.
+const FIRST_FRAME_UNLESS_BLACK: ExternalTool = ExternalTool {
+    task: "first-frame-unless-black",
+    path: FFMPEG_PATH,
+    arguments: &[
+        FFMPEG_INPUT,
+        "-vf trim=end_frame=1,scale='min(1024,iw)':'min(1024,ih)':force_original_aspect_ratio=decrease,\
+        blackframe=amount=0,metadata=select:key=lavfi.blackframe.pblack:value=98:function=less",
+        FFMPEG_OUTPUT,
+    ],
+};
+/// This is not the first choice, because it may have to decode all frames of the first two seconds.
+const LATER_FRAME: ExternalTool = ExternalTool {
+    task: "later-frame",
+    path: FFMPEG_PATH,
+    arguments: &["-ss 2", FFMPEG_INPUT, FFMPEG_SCALE, FFMPEG_OUTPUT],
+};
+/// The tool for HEIC and AVIF images. ffmpeg would show only one of their tiles, and ignore their rotation.
+/// The embedded thumbnail is not used, because it would look blurry.
 const HEIF: ExternalTool = ExternalTool {
+    task: "heif",
     path: "/usr/bin/heif-thumbnailer",
-    arguments: "-p -s 1024 /proc/self/fd/0 /proc/self/fd/1",
+    arguments: &["-p -s 1024 /proc/self/fd/0 /proc/self/fd/1"],
 };
 const POPPLER: ExternalTool = ExternalTool {
+    task: "pdf",
     path: "/usr/bin/pdftoppm",
-    arguments: "-png -singlefile -cropbox -scale-to 1024 /proc/self/fd/0",
+    arguments: &["-png -singlefile -cropbox -scale-to 1024 /proc/self/fd/0"],
 };
 
+/// Returns what this machine lacks for thumbnails of videos, HEIC images and PDFs: the Debian packages
+/// `ffmpeg`, `heif-thumbnailer` and `poppler-utils`, or only `landlock` if the kernel cannot sandbox them.
+pub fn missing_decoders() -> Vec<&'static str> {
+    if !sandbox::supports_tools() {
+        return vec!["landlock"];
+    }
+    let packages = [(FIRST_FRAME, "ffmpeg"), (HEIF, "heif-thumbnailer"), (POPPLER, "poppler-utils")];
+    packages.into_iter().filter(|(tool, _)| !tool.is_installed()).map(|(_, package)| package).collect()
+}
+
+/// Extracts a PNG image from `content` with the first of `tools` that finds one.
+///
+/// # Errors
+/// Errors from reading the content, from running the last tool, and from [`larder_core::stop::check`].
+pub(crate) fn extract_image(
+    tools: &[&ExternalTool],
+    content: &dyn ThumbnailSource,
+) -> Result<Option<Vec<u8>>> {
+    let input = copy_ends(content)?;
+    let mut outcome = Ok(None);
+    for tool in tools {
+        stop::check()?;
+        let mut command = process::command(tool.task);
+        command.stdin(input.try_clone().map_err(io_error)?);
+        outcome = collect_output(DecoderProcess(command.spawn().map_err(io_error)?));
+        if matches!(outcome, Ok(Some(_))) {
+            break;
+        }
+    }
+    outcome
+}
+
 impl ExternalTool {
-    /// Returns the tool for content that starts with these bytes, if it is installed and can be sandboxed.
-    pub(crate) fn for_content(start: &[u8]) -> Option<&'static Self> {
+    /// Returns the tools to try for content that starts with these bytes, if they are installed and can be
+    /// sandboxed.
+    pub(crate) fn for_content(start: &[u8], size_bytes: u64) -> Vec<&'static Self> {
+        let starts_with = |signatures: &[&[u8]]| signatures.iter().any(|bytes| start.starts_with(bytes));
         let brand = start.get(8..12).unwrap_or_default();
         let is_iso = start.get(4..8) == Some(b"ftyp");
         let is_avi = start.starts_with(b"RIFF") && brand == b"AVI ";
-        // Matroska, MP3 with tags, FLAC and Ogg.
-        let other_signatures = [&b"\x1a\x45\xdf\xa3"[..], b"ID3", b"fLaC", b"OggS"];
-        let tool = if is_iso && [&b"heic"[..], b"heix", b"mif1", b"msf1"].contains(&brand) {
-            &HEIF
-        } else if is_iso || is_avi || other_signatures.iter().any(|signature| start.starts_with(signature)) {
-            &FFMPEG
+        let is_matroska_or_wmv = starts_with(&[b"\x1a\x45\xdf\xa3", b"\x30\x26\xb2\x75"]);
+        // Each packet of an MPEG transport stream starts with 0x47. Camcorders add a 4-byte prefix.
+        let has_packets_at = |offsets: [usize; 3]| offsets.iter().all(|at| start.get(*at) == Some(&0x47));
+        let is_transport_stream = has_packets_at([0, 188, 376]) || has_packets_at([4, 196, 388]);
+        // A tool would not get the middle of a larger image.
+        let is_tiff_or_bmp = starts_with(&[b"II*\0", b"MM\0*", b"BM"]) && size_bytes <= 2 * END_BYTES;
+        let tools: &'static [Self] = if is_iso && [&b"heic"[..], b"heix", b"mif1", b"msf1"].contains(&brand) {
+            &[HEIF]
+        } else if is_iso && brand == b"avif" {
+            &[HEIF, FIRST_FRAME]
+        } else if is_tiff_or_bmp || brand == b"M4A " || starts_with(&[b"ID3", b"fLaC", b"OggS"]) {
+            &[FIRST_FRAME]
         } else if start.starts_with(b"%PDF-") {
-            &POPPLER
+            &[POPPLER]
+        } else if is_iso || is_avi || is_matroska_or_wmv || is_transport_stream {
+            &[FIRST_FRAME_UNLESS_BLACK, LATER_FRAME, FIRST_FRAME]
         } else {
-            return None;
+            &[]
         };
-        (Path::new(tool.path).exists() && sandbox::supports_tools()).then_some(tool)
+        tools.iter().filter(|tool| tool.is_installed() && sandbox::supports_tools()).collect()
     }
 
     /// Returns the tool named by the child process's task argument.
-    pub(crate) fn for_task(task: &OsStr) -> Option<&'static Self> {
-        [&FFMPEG, &HEIF, &POPPLER].into_iter().find(|tool| task == tool.path)
+    pub(crate) fn for_task(task: &OsStr) -> Option<Self> {
+        let all = [FIRST_FRAME, FIRST_FRAME_UNLESS_BLACK, LATER_FRAME, HEIF, POPPLER];
+        all.into_iter().find(|tool| task == tool.task)
     }
 
-    /// Extracts a PNG image from `content`, or returns `None` if there is none.
-    ///
-    /// # Errors
-    /// Errors from reading the content, from running the process, and from [`larder_core::stop::check`].
-    pub(crate) fn extract_image(&self, content: &dyn ThumbnailSource) -> Result<Option<Vec<u8>>> {
-        let mut command = process::command(self.path);
-        command.stdin(copy_ends(content)?).stdout(Stdio::piped());
-        collect_output(DecoderProcess(command.spawn().map_err(io_error)?))
+    fn is_installed(&self) -> bool {
+        Path::new(self.path).exists()
     }
 
     /// Enters the sandbox and replaces this process with the tool. Returns only on failure.
@@ -85,7 +147,7 @@ impl ExternalTool {
         if let Err(error) = sandbox::enter_for_tool() {
             return error;
         }
-        Command::new(self.path).args(self.arguments.split(' ')).exec()
+        Command::new(self.path).args(self.arguments.iter().flat_map(|group| group.split(' '))).exec()
     }
 }
 

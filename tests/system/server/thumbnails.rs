@@ -123,6 +123,12 @@ fn external_tools_create_thumbnails_for_other_formats() {
         ("a.png", format!("{picture} -frames:v 1")),
         ("a.mp4", format!("{picture} -c:v mpeg4")),
         ("a.avif", format!("{picture} -frames:v 1 -cpu-used 8")),
+        ("fade.mp4", "-f lavfi -i color=white:size=160x90:rate=5:duration=4 -vf fade=in:0:5".to_owned()),
+        ("black.mp4", "-f lavfi -i color=black:size=160x90:rate=5:duration=1".to_owned()),
+        ("a.m2ts", format!("{picture} -r 25")),
+        ("a.wmv", picture.to_owned()),
+        ("a.tiff", format!("{picture} -frames:v 1")),
+        ("a.bmp", format!("{picture} -frames:v 1")),
         ("a.mp3", cover.clone()),
         ("a.flac", cover),
         ("bare.mp3", "-f lavfi -i sine=duration=1".to_owned()),
@@ -132,12 +138,16 @@ fn external_tools_create_thumbnails_for_other_formats() {
     }
     process::ok("heif-enc", &[&path("a.png"), "-o", &path("a.heic")], TIMEOUT_S);
     std::fs::write(path("a.pdf"), PDF).expect("the file is written");
-    for name in ["a.mp4", "a.avif", "a.heic", "a.mp3", "a.flac", "a.pdf", "bare.mp3"] {
+    let videos = ["a.mp4", "fade.mp4", "black.mp4", "a.m2ts", "a.wmv"];
+    let others = ["a.avif", "a.heic", "a.tiff", "a.bmp", "a.mp3", "a.flac", "a.pdf", "bare.mp3"];
+    for name in videos.into_iter().chain(others) {
         let content = std::fs::read(path(name)).expect("the file was written");
         client.ok("PUT", &format!("/dav/home/{name}"), &[], &content);
         let thumbnail = client.ok("GET", &format!("/dav/home/{name}?thumb=64"), &[], b"");
         assert_eq!(thumbnail.body.starts_with(JPEG_MAGIC), name != "bare.mp3", "{name}");
     }
+    let mut thumbnail = |name: &str| client.ok("GET", &format!("/dav/home/{name}?thumb=64"), &[], b"").body;
+    assert_ne!(thumbnail("fade.mp4"), thumbnail("black.mp4"), "a video that fades in is not black");
     // An ID3 tag must not open the way to ffmpeg's other formats, such as PPM.
     client.ok("PUT", "/dav/home/ppm.mp3", &[], b"ID3\x03\0\0\0\0\0\x01\0P6\n2 2\n255\nabcdefghijkl");
     assert_eq!(client.ok("GET", "/dav/home/ppm.mp3?thumb=64", &[], b"").status, 204);
@@ -157,7 +167,7 @@ fn decoders_work_under_the_system_call_filter_of_the_service() {
         rustix::io::pwrite(&input, content, 0).expect("the content is written");
         python.stdin(input).output().expect("python starts").status.code()
     };
-    for (task, content) in [("64", GIF), ("/usr/bin/pdftoppm", PDF.as_bytes())] {
+    for (task, content) in [("64", GIF), ("pdf", PDF.as_bytes())] {
         assert_eq!(
             exit_code(include_str!("../../../systemd/larder.service"), task, content),
             Some(0),
