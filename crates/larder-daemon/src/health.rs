@@ -87,6 +87,7 @@ impl Health {
             used_bytes: totals.used_bytes,
             available_bytes: self.opened.drive.quota().free_bytes()?,
             space: None,
+            missing_decoders: Vec::new(),
             has_backup: self.opened.backup().is_some(),
             scrub: self.last_scrub()?,
             warnings: self.warnings()?,
@@ -144,7 +145,9 @@ impl Health {
     /// Like [`Health::report`], and adds where the space went. This may start a measurement, so call it only on
     /// behalf of a user.
     pub fn report_with_space(&self) -> Result<HealthReport> {
-        Ok(HealthReport { space: self.opened.space(), ..self.report()? })
+        // Periodic reports omit this, because looking for files could wake the disk.
+        let missing_decoders = larder_thumbnails::missing_decoders();
+        Ok(HealthReport { space: self.opened.space(), missing_decoders, ..self.report()? })
     }
 
     /// Returns the totals since startup as a single sample.

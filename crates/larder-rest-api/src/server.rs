@@ -55,6 +55,9 @@ pub(crate) struct ServerStatus {
     space: Option<SpaceUsage>,
     /// False if the drive has no backup.
     has_backup: bool,
+    /// What the server lacks for thumbnails: the packages `ffmpeg` (videos), `heif-thumbnailer` (HEIC) and
+    /// `poppler-utils` (PDF), or the kernel feature `landlock` (all three).
+    missing_decoders: Vec<String>,
     #[schema(schema_with = warnings)]
     warnings: Vec<HealthWarning>,
     /// The last scrub, which verifies all stored data. Null if there has not been one.
@@ -129,6 +132,7 @@ pub(crate) fn status(call: &ApiCall) -> HandlerResult {
         available: report.available_bytes,
         space: report.space.map(|space| describe_space(space, project_name)),
         has_backup: report.has_backup,
+        missing_decoders: report.missing_decoders.iter().map(|&name| name.to_owned()).collect(),
         warnings: report.warnings,
         last_scrub: report.scrub.map(|scrub| describe_scrub(&scrub, &visible_projects)),
         activity: report.samples.into_iter().map(describe_sample).collect(),

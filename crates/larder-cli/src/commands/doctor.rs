@@ -232,11 +232,22 @@ fn check_thumbnails(settings: &StoreSettings, is_served: bool) -> Option<Finding
         return None;
     };
     let message = match &result {
-        Ok(()) => "the sandboxed decoder works".to_owned(),
+        Ok(()) => describe_decoders(&larder_thumbnails::missing_decoders()),
         Err(error) if error.code() == ErrorCode::UnknownCommand => return None,
         Err(error) => format!("{error}: allow the server to use seccomp, as the packaged systemd unit does"),
     };
     Some(Finding { check: "thumbnails", ok: result.is_ok(), message })
+}
+
+/// Names the missing decoders. They are optional, so the check does not fail without them.
+fn describe_decoders(missing: &[&str]) -> String {
+    match missing {
+        [] => "the sandboxed decoder works".to_owned(),
+        ["landlock"] => "none for videos, HEIC photos and PDFs: enable Landlock in the kernel".to_owned(),
+        _ => {
+            format!("decoders are missing, so some files have none: run `apt install {}`", missing.join(" "))
+        }
+    }
 }
 
 /// Mentions that a drive has no backup, unless it only mirrors a server. This is not a failure, because the

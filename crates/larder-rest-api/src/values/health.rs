@@ -24,6 +24,8 @@ pub struct HealthReport {
     pub space: Option<SpaceReport>,
     /// False if no backup is configured. This is not a warning, because the operator may use snapshots.
     pub has_backup: bool,
+    /// What the machine lacks to generate all thumbnails.
+    pub missing_decoders: Vec<&'static str>,
     /// The last scrub, if there was one.
     pub scrub: Option<ScrubSummary>,
     /// Problems that need an admin's attention, most urgent first.
