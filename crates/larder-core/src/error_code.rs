@@ -73,6 +73,10 @@ error_codes! {
         "A change made with a session cookie needs the X-CSRF-Token header.";
     PasswordLength = "password-length", "A new password must be between `min` and `max` bytes long.";
     NameTaken = "name-taken", "Another project is already called `name`.";
+    RoleRequired = "role-required", "The caller's role in the project does not allow this.";
+    UserNotFound = "user-not-found", "No user has this name.";
+    AlreadyMember = "already-member", "The user is already a member of the project.";
+    LastOwner = "last-owner", "The change would leave a project without an owner.";
     LinkExpired = "link-expired", "The link has expired, has been used or revoked, or never existed.";
     LinkFull = "link-full", "The upload link has already received its limit of `max` files.";
 

@@ -15,7 +15,7 @@ use crate::shares::ShareLinks;
 use crate::tokens::Tokens;
 use crate::uploads::Uploads;
 use crate::{SharedDeps, retry};
-use larder_core::{Error, ErrorKind, ProjectNumber, Result, Role};
+use larder_core::{Error, ErrorCode, ErrorKind, ProjectNumber, Result, Role};
 use larder_drive::Clock;
 use larder_rest_proto::NewMember;
 use larder_store::CatalogChange;
@@ -145,7 +145,9 @@ impl Members {
         let account = self.records.user(&user)?;
         let is_member = self.records.member(found.number, &user)?.is_some();
         if precondition == Precondition::Absent && is_member {
-            return Err(Error::exists(format!("{user} is already a member")));
+            return Err(
+                Error::exists(format!("{user} is already a member")).with_code(ErrorCode::AlreadyMember)
+            );
         }
         if !is_member {
             self.access.check_can_add_without_invite(caller, &user)?;
@@ -391,6 +393,7 @@ pub(crate) fn change_role(
 /// Returns the error for an attempt to remove or demote `user`, who is the last owner of `projects`.
 pub(crate) fn last_owner_error(user: &str, projects: &str) -> Error {
     Error::denied(format!("{user} is the last owner of {projects}: add another one first"))
+        .with_code(ErrorCode::LastOwner)
 }
 
 /// Returns an audit event about a member.

@@ -81,7 +81,9 @@ pub fn authorize(
         ProjectAction::Administer => (is_admin, "only admins may do that"),
     };
     if !is_allowed {
-        return Err(Error::denied(denial));
+        let code =
+            if action == ProjectAction::Administer { ErrorCode::Denied } else { ErrorCode::RoleRequired };
+        return Err(Error::denied(denial).with_code(code));
     }
     if action == ProjectAction::Manage && caller.is_from_login_link() {
         let error = Error::denied("a browser that was added with a code cannot manage projects");

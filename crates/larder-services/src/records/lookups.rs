@@ -1,7 +1,7 @@
 //! Record lookups shared by several services. They do not check permissions.
 
 use super::{Account, LastUse, MemberRecord, ProjectRecord, Records, Token, Transfer, Versioned};
-use larder_core::{Error, ProjectNumber, Result};
+use larder_core::{Error, ErrorCode, ProjectNumber, Result};
 use larder_policy::transfer::TransferState;
 use larder_rest_proto::AccountState;
 use larder_store::catalog::{MAX_RECORDS_PER_PAGE, RecordRange};
@@ -112,7 +112,7 @@ impl Records {
 
 /// Returns the error about a user who does not exist.
 pub(crate) fn unknown_user(name: &str) -> Error {
-    Error::not_found(format!("there is no user {name}"))
+    Error::not_found(format!("there is no user {name}")).with_code(ErrorCode::UserNotFound)
 }
 
 /// Returns the error for an unknown project. A project that the caller may not see gets the same error, so

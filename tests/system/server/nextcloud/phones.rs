@@ -62,6 +62,8 @@ fn phones_list_media_favorites_and_recent_files() {
     let mark_favorite = "<d:propertyupdate xmlns:d='DAV:' xmlns:oc='http://owncloud.org/ns'><d:set><d:prop>\
                 <oc:favorite>1</oc:favorite></d:prop></d:set></d:propertyupdate>";
     client.ok("PROPPATCH", "/remote.php/dav/files/admin/home/b.png", &[], mark_favorite.as_bytes());
+    // Finder leaves such files next to photos. None of the searches may return it.
+    client.ok("PUT", "/remote.php/dav/files/admin/home/._b.png", &[], b"metadata");
     let [image, video] = ["image/%", "video/%"].map(|kind| compare("like", "d:getcontenttype", kind));
     let media = format!("<d:or>{image}{video}</d:or>");
     let older = format!("<d:and>{}{media}</d:and>", compare("lt", "d:getlastmodified", "1700000002"));

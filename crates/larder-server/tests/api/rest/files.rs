@@ -425,3 +425,19 @@ fn purging_all_versions_is_audited_without_the_path() {
     assert_eq!(events["items"][0]["event"], "history-purged");
     assert!(!events.to_string().contains("diary"), "{events}");
 }
+
+#[test]
+fn common_rejections_have_their_own_codes() {
+    let world = World::new();
+    let [ann, vic] = ["ann", "vic"].map(|user| caller(&world, user));
+    ok(&world, &ann, "POST /api/projects", json!({ "name": "club" }));
+    let add = "POST /api/projects/club/members";
+    for (requester, line, body, code) in [
+        (&vic, "POST /api/projects/home/changes", json!({ "deltas": [] }), "role-required"),
+        (&ann, add, json!({ "user": "nobody", "role": "viewer" }), "user-not-found"),
+        (&ann, add, json!({ "user": "ann", "role": "viewer" }), "already-member"),
+        (&ann, "PATCH /api/projects/club/members/ann", json!({ "role": "viewer" }), "last-owner"),
+    ] {
+        assert_eq!(send(&world, Ok(requester), line, &[], &body).json()["code"], code, "{line}");
+    }
+}
