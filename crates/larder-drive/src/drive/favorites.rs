@@ -1,11 +1,13 @@
 //! Per-user favorite files and folders. Marking a favorite does not modify the node and is invisible to other
 //! users.
 //!
-//! Keys in [`RawTable::Favorites`] consist of the user name, a zero byte and the node id.
+//! Keys in [`RawTable::Favorites`] consist of the user name, a zero byte and the id of the
+//! [document](documents), so that a favorite survives saving.
 
 use crate::{Clock, is_in_tree};
 use larder_core::{Error, NodeId, Result};
-use larder_store::catalog::RawTable;
+use larder_store::catalog::{RawTable, records};
+use larder_store::kv_catalog::documents;
 use larder_store::{Catalog, Commit, Durability, Op};
 
 /// Maximum number of favorites per user and project. Clients show them in a single list.
@@ -21,6 +23,24 @@ impl Favorites<'_> {
     /// Returns the ids of the favorites of `user` in ascending order, at most 1,000. Some of the nodes may
     /// have been deleted.
     pub fn list(&self, user: &str) -> Result<Vec<NodeId>> {
+        let mut nodes = Vec::new();
+        for document in self.document_ids(user)? {
+            nodes.push(documents::current_node(self.catalog, document)?);
+        }
+        nodes.sort_unstable();
+        Ok(nodes)
+    }
+
+    /// Returns the document ids of the favorites of all users.
+    pub fn all_document_ids(&self) -> Result<Vec<NodeId>> {
+        let mut ids = Vec::new();
+        for record in records(self.catalog, RawTable::Favorites) {
+            ids.extend(record?.0.last_chunk().map(|id| NodeId(u64::from_be_bytes(*id))));
+        }
+        Ok(ids)
+    }
+
+    fn document_ids(&self, user: &str) -> Result<Vec<NodeId>> {
         let prefix = key_prefix(user);
         let favorites =
             self.catalog.records_page(RawTable::Favorites, Some(prefix.as_slice()), MAX_FAVORITES)?;
@@ -30,7 +50,8 @@ impl Favorites<'_> {
 
     /// Returns true if `node` is a favorite of `user`.
     pub fn contains(&self, user: &str, node: NodeId) -> Result<bool> {
-        Ok(self.catalog.record(RawTable::Favorites, &key(user, node))?.is_some())
+        let Some(document) = documents::document_id(self.catalog, node)? else { return Ok(false) };
+        Ok(self.catalog.record(RawTable::Favorites, &key(user, document))?.is_some())
     }
 
     /// Returns the operations that add `node` to, or remove it from, the favorites of `user`.
@@ -41,19 +62,21 @@ impl Favorites<'_> {
         if self.contains(user, node)? == is_favorite {
             return Ok(Vec::new());
         }
-        let mut ops = vec![set_favorite_op(user, node, is_favorite)];
+        let (document, mut ops) = documents::track(self.catalog, &self.catalog.node(node)?)?;
+        ops.push(set_favorite_op(user, document, is_favorite));
         if !is_favorite {
             return Ok(ops);
         }
-        let others = self.list(user)?;
+        let others = self.document_ids(user)?;
         if others.len() >= MAX_FAVORITES {
+            let op_count = ops.len();
             // Make room by dropping favorites whose nodes have been deleted.
             for other in others {
-                if !is_in_tree(self.catalog, other)? {
+                if !is_in_tree(self.catalog, documents::current_node(self.catalog, other)?)? {
                     ops.push(set_favorite_op(user, other, false));
                 }
             }
-            if ops.len() == 1 {
+            if ops.len() == op_count {
                 let message =
                     format!("{user} already has {MAX_FAVORITES} favorites in this project: remove one first");
                 return Err(Error::denied(message));
@@ -65,7 +88,7 @@ impl Favorites<'_> {
     /// Removes all favorites of a user who has left the project.
     pub fn remove_all(&self, user: &str) -> Result<()> {
         loop {
-            let favorites = self.list(user)?;
+            let favorites = self.document_ids(user)?;
             if favorites.is_empty() {
                 return Ok(());
             }

@@ -8,12 +8,13 @@ use crate::ServicesDeps;
 use crate::cache::Cache;
 use crate::callers::SERVER;
 use crate::hosts::HostDevices;
-use crate::records::{ProjectRecord, Records, Versioned, unknown_project};
-use larder_core::{ChunkId, DAY_NS, DrivePath, ProjectNumber, Result};
+use crate::records::{ProjectRecord, Records, ShareLink, Versioned, project_range, unknown_project};
+use larder_core::{ChunkId, DAY_NS, DrivePath, ProjectNumber, Result, existing};
 use larder_drive::{Actor, Clock, Drive, DriveDeps, Frontend, Losses, NO_QUOTA, ProjectSettings};
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{HostedContent, RawTable, records};
-use larder_store::{Durability, Op, ProjectStore};
+use larder_store::kv_catalog::documents;
+use larder_store::{Commit, Durability, Op, ProjectStore};
 use parking_lot::Mutex;
 use quota::{PayerQuota, QuotaShare};
 use std::collections::{HashMap, HashSet};
@@ -195,6 +196,11 @@ impl Drives {
         // If the retention period of `home` was shortened earlier, the shorter period may apply by now.
         let mut outcome = self.reload_settings(ProjectNumber::HOME);
         self.records.for_each(|Versioned { record: project, .. }: Versioned<ProjectRecord>| {
+            if !project.is_purged
+                && let Err(error) = self.track_documents(project.number)
+            {
+                tracing::warn!(%error, "failed to update older share links and favorites");
+            }
             if project.number != ProjectNumber::HOME && !project.is_purged {
                 match self.maintain(&project) {
                     Ok(purged) => count += purged,
@@ -271,6 +277,22 @@ impl Drives {
         self.reload_settings(project.number)?;
         self.remove_deleted_devices(&drive)?;
         Ok(drive.retention().purge_history()?.count)
+    }
+
+    /// Makes the share links and favorites of an older release survive saving. Writes nothing for newer ones.
+    fn track_documents(&self, project: ProjectNumber) -> Result<()> {
+        let drive = self.open(project)?;
+        let catalog = drive.catalog();
+        let links: Vec<Versioned<ShareLink>> =
+            self.records.all(Some(ShareLink::BY_CREATOR), &project_range(project))?;
+        for id in links.iter().map(|link| link.record.node).chain(drive.favorites().all_document_ids()?) {
+            let Some(node) = existing(catalog.node(documents::current_node(catalog, id)?))? else { continue };
+            let (_, ops) = documents::track(catalog, &node)?;
+            if !ops.is_empty() {
+                catalog.commit(Commit::new(self.clock.now(), ops, Durability::Process))?;
+            }
+        }
+        Ok(())
     }
 
     /// Removes the rules and ID ranges of deleted devices. In `home`, this already happens when the device is

@@ -4,7 +4,9 @@
 use super::{MemberRecord, Stored, Token, UnknownFields};
 use larder_core::{NodeId, ProjectNumber, Timestamp};
 use larder_rest_proto::ShareKind;
+use larder_store::Catalog;
 use larder_store::catalog::RecordTable;
+use larder_store::kv_catalog::documents;
 use serde::{Deserialize, Serialize};
 
 /// A share link.
@@ -17,7 +19,7 @@ pub struct ShareLink {
     pub id: String,
     /// The project.
     pub project: ProjectNumber,
-    /// The shared file or folder. The link follows it when it moves within the project.
+    /// The [document id](documents) of the shared file or folder. See [`ShareLink::current_node`].
     pub node: NodeId,
     /// The kind of access.
     pub kind: ShareKind,
@@ -62,6 +64,16 @@ pub struct ShareLink {
 impl ShareLink {
     /// The index of share links by project and creator.
     pub(crate) const BY_CREATOR: u8 = 0;
+
+    /// Returns the node that the link leads to in its project's catalog. A one-time link keeps its first
+    /// node.
+    pub fn current_node(&self, catalog: &dyn Catalog) -> larder_core::Result<NodeId> {
+        if self.parcel_version.is_some() {
+            Ok(self.node)
+        } else {
+            documents::current_node(catalog, self.node)
+        }
+    }
     /// The index of share links by ID.
     pub(crate) const BY_ID: u8 = 1;
 

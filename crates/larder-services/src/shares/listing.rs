@@ -116,8 +116,9 @@ impl ShareLinks {
     /// Describes a link, which need not be stored yet.
     pub fn describe(&self, caller: &Caller, link: ShareLink) -> Result<Share> {
         let drive = self.drives.open(link.project)?;
-        let path = existing(drive.path_of(link.node))?;
-        let node = existing(drive.node(link.node))?;
+        let id = link.current_node(drive.catalog())?;
+        let path = existing(drive.path_of(id))?;
+        let node = existing(drive.node(id))?;
         let encrypted = link.encrypted_secret.as_deref().filter(|_| link.creator == caller.user);
         let decrypted = match encrypted {
             Some(encrypted) => self.secrets_key.cipher()?.decrypt(&secret_context(&link.id), encrypted),

@@ -27,6 +27,8 @@ use larder_core::{DrivePath, Error, NodeKind, ProjectNumber, Result, Timestamp};
 use larder_drive::{Clock, Drive, KeyedLocks};
 use larder_rest_proto::{NewShare, time};
 use larder_store::catalog::RecordRange;
+use larder_store::kv_catalog::documents;
+use larder_store::{Commit, Durability};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -111,6 +113,13 @@ impl ShareLinks {
         }
         let password_hash =
             password.as_deref().map(|password| passwords::hash(password, self.random)).transpose()?;
+        let catalog = handle.drive.catalog();
+        let (document, ops) =
+            if is_parcel { (node.id, Vec::new()) } else { documents::track(catalog, &node)? };
+        if !ops.is_empty() {
+            // All projects share one log, so this is durable once the link is.
+            catalog.commit(Commit::new(self.clock.now(), ops, Durability::Process))?;
+        }
         let (secret, key) = Token::generate_secret(self.random);
         let id = Token::new_id(self.random);
         let link = ShareLink {
@@ -120,7 +129,7 @@ impl ShareLinks {
             ),
             id,
             project: handle.number,
-            node: node.id,
+            node: document,
             kind,
             creator: caller.user.clone(),
             created_at: self.clock.now(),

@@ -45,10 +45,11 @@ impl ShareLinks {
     /// `NotFound` if the target was deleted; store errors.
     pub fn open(&self, link: &ShareLink) -> Result<ShareTarget> {
         let drive = self.drives.open(link.project)?;
-        if !is_in_tree(drive.catalog(), link.node)? {
+        let id = link.current_node(drive.catalog())?;
+        if !is_in_tree(drive.catalog(), id)? {
             return Err(unknown_link());
         }
-        let node = drive.node(link.node)?;
+        let node = drive.node(id)?;
         // If not all names of a hard-linked file are known, `is_in_tree` can return true even though the file
         // has been purged.
         if is_purged(drive.catalog(), &node)? {

@@ -28,7 +28,7 @@ impl ShareLinks {
             let kind = kind.unwrap_or(current.record.kind);
             if kind != current.record.kind {
                 let drive = self.drives.open(current.record.project)?;
-                let node = drive.node(current.record.node)?;
+                let node = drive.node(current.record.current_node(drive.catalog())?)?;
                 check_kind(node.kind, kind, &drive.path_of(node.id)?)?;
             }
             self.check_limits(kind, expires.flatten(), downloads.flatten(), *files, *upload_bytes)?;

@@ -10,7 +10,7 @@ use larder_services::{
     Caller, NewShare, ProjectAction, ProjectRecord, ServerRole, Services, ShareKind, ShareLink, ShareTarget,
     ShareUpdate, UserChange, retry,
 };
-use larder_store::catalog::{RecordTable, Unlink};
+use larder_store::catalog::{RawTable, RecordTable, Unlink};
 use larder_store::{Durability, Op};
 use std::sync::Arc;
 
@@ -65,7 +65,7 @@ fn count(services: &Services, caller: &Caller, project: &str) -> usize {
 
 #[test]
 fn link_follows_its_file_until_it_is_deleted() {
-    let (services, _) = services();
+    let (services, store) = services();
     let [ann] = users(&services, ["ann"]);
     let project = add_project(&services, &ann, "photos").id;
     let drive = write_files(&services, &ann, &project);
@@ -82,6 +82,8 @@ fn link_follows_its_file_until_it_is_deleted() {
     let listed = services.shares().list(&ann, &project, None, 10).expect("the links are readable").items;
     assert_eq!(listed[0].path.as_deref(), Some("c"));
 
+    // Within a minute, these three steps would count as a save.
+    store.clock.advance(61 * SECOND);
     drive.remove(&actor, NodeId::ROOT, &named("c").1, Unlink::File).expect("the file is deleted");
     assert_eq!(error_kind(open(&services, &secret)), ErrorKind::NotFound);
     let listed = services.shares().list(&ann, &project, None, 10).expect("the links are readable").items;
@@ -507,4 +509,29 @@ fn link_does_not_open_a_purged_file() {
     let deleted = drive.history().deleted_in(&root, None, 10).expect("the folder is readable").entries;
     drive.history().purge_deleted(&actor, &deleted[0].deletion).expect("the folder is purged");
     assert_eq!(error_kind(open(&services, &secret)), ErrorKind::NotFound);
+}
+
+#[test]
+fn links_and_stars_of_an_older_release_survive_saving() {
+    let (services, _) = services();
+    let [ann] = users(&services, ["ann"]);
+    let project = add_project(&services, &ann, "photos").id;
+    let drive = write_files(&services, &ann, &project);
+    let actor = Actor::new(Frontend::Dav, 0, 0, "ann");
+    let name = |text: &str| Name::new(text).expect("the name is valid");
+    let id = |text: &str| drive.lookup(NodeId::ROOT, &name(text)).expect("the file exists").id;
+    let commit = |ops| drive.commit(&actor, Vec::new(), ops, Durability::Process).expect("it is committed");
+    let (_, secret) = create_link(&services, &ann, &project, &new_share("a")).expect("the link is created");
+    commit(drive.favorites().set_ops("ann", id("b"), true).expect("there is room"));
+    for (key, _) in drive.catalog().records_page(RawTable::Documents, None, 99).expect("they are readable") {
+        commit(vec![Op::SetRecord { table: RawTable::Documents, key, value: None }]);
+    }
+    services.drives().maintain_projects().expect("nothing fails");
+    for file in ["a", "b"] {
+        write(&drive, "tmp", 6).expect("the file is written");
+        let [from, to] = ["tmp", file].map(|text| (NodeId::ROOT, name(text)));
+        commit(vec![Op::Rename { from, to, replace: larder_store::catalog::Replace::Posix }]);
+    }
+    assert_eq!(open(&services, &secret).expect("the link works").node.id, id("a"));
+    assert_eq!(drive.favorites().list("ann").expect("they are readable"), [id("b")]);
 }

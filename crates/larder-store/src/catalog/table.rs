@@ -49,8 +49,10 @@ pub enum RawTable {
     /// Cached BLAKE3 hashes of large contents, keyed by the digest of the manifest root. They can all be
     /// recomputed.
     Hashes = 14,
-    /// Users' favorite files and folders, keyed by user name and node.
+    /// Users' favorite files and folders, keyed by user name and document id.
     Favorites = 15,
+    /// The files that share links and favorites follow. See [`documents`](crate::kv_catalog::documents).
+    Documents = 16,
     /// Cached metadata of photos and videos, keyed by the digest of the manifest root. It can be read again.
     Media = 17,
 }

@@ -9,6 +9,7 @@ mod authors;
 mod change_tokens;
 mod counts;
 mod depth;
+pub mod documents;
 mod drafts;
 mod expect;
 mod history;
@@ -190,6 +191,7 @@ impl KvCatalog {
         commit.preconditions.iter().try_for_each(|expect| expect::check(&mut txn, expect))?;
         apply(&mut txn, commit.ops)?;
         let Some(deletions) = deleted_files.check(&txn, &totals, quota)? else { return Ok(None) };
+        documents::follow_changes(&mut txn)?;
         let times = times::apply_accepted(&mut txn)?;
         authors::record_author(&mut txn, times)?;
         let locks = locks::lock_changes(self, &mut txn)?;

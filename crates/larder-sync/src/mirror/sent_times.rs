@@ -3,16 +3,23 @@
 //! Every entry in a push carries a node's current timestamps, which come from its latest local change.
 
 use crate::outbox::{MirrorStore, record_server_ctime};
-use larder_core::{Node, NodeId, QueuedEntry, Result, Timestamp, existing};
+use larder_core::{Location, MINUTE_NS, Node, NodeId, OutboxStep, QueuedEntry, Result, Timestamp, existing};
 use larder_device_proto::RemoteChange;
-use larder_store::catalog::{MAX_CLOCK_SKEW_NS, NodeTimes, OutboxEntry};
+use larder_store::catalog::{Deleted, FormerName, MAX_CLOCK_SKEW_NS, NodeTimes, OutboxEntry};
 use larder_store::kv_catalog::Txn;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
-/// The times that were sent, by node; `None` for a node that no longer exists.
+/// The maximum number of unsent saves of one file that [`last_save`] follows.
+const MAX_MERGED_SAVES: usize = 1000;
+
+/// The times that one push has sent.
 #[derive(Default)]
-pub(super) struct SentTimes(HashMap<NodeId, Option<NodeTimes>>);
+pub(super) struct SentTimes {
+    /// `None` for a node that no longer exists.
+    nodes: HashMap<NodeId, Option<NodeTimes>>,
+    deletions: HashMap<NodeId, Timestamp>,
+}
 
 impl SentTimes {
     /// Returns an outbox entry as it is sent to the server.
@@ -22,13 +29,38 @@ impl SentTimes {
         nodes.dedup();
         let mut times = Vec::with_capacity(nodes.len());
         for id in nodes {
-            let sent = match self.0.entry(id) {
+            let sent = match self.nodes.entry(id) {
                 Entry::Occupied(sent) => *sent.get(),
                 Entry::Vacant(vacant) => *vacant.insert(local_times(id, store)?),
             };
             times.extend(sent);
+            if sent.is_none()
+                && let Some(ctime) = self.deletion_time(id, &queued.steps, store)?
+            {
+                times.push(NodeTimes { node: id, base_ctime: None, mtime: None, ctime });
+            }
         }
         Ok(OutboxEntry { op_id: queued.op_id, steps: queued.steps.clone(), times })
+    }
+
+    /// Returns when a deleted file was given up, if `steps` take a name from it. The server needs this time to
+    /// tell a save from a later file with the same name.
+    fn deletion_time(
+        &mut self,
+        id: NodeId,
+        steps: &[OutboxStep],
+        store: &MirrorStore,
+    ) -> Result<Option<Timestamp>> {
+        let Some(file) = existing(store.catalog().node(id))?.filter(Node::is_file) else { return Ok(None) };
+        for step in steps {
+            let time = match step {
+                OutboxStep::Unlink { node, at, .. } if *node == id => last_save(&file, at, store)?,
+                OutboxStep::Rename { node, .. } if *node == id => file.ctime,
+                _ => continue,
+            };
+            return Ok(Some(*self.deletions.entry(id).or_insert(time)));
+        }
+        Ok(None)
     }
 
     /// Records the server's ctime for each node whose times the server either accepted, or rejected because
@@ -39,7 +71,7 @@ impl SentTimes {
                 continue;
             };
             let Node { id, ctime, .. } = remote.node;
-            if let Some(Some(sent)) = self.0.get(&id)
+            if let Some(Some(sent)) = self.nodes.get(&id)
                 && (sent.ctime == ctime || sent.ctime.0.saturating_sub(ctime.0) > MAX_CLOCK_SKEW_NS)
             {
                 record_server_ctime(txn, id, ctime)?;
@@ -57,4 +89,28 @@ fn local_times(id: NodeId, store: &MirrorStore) -> Result<Option<NodeTimes>> {
     let base_ctime: Option<Timestamp> = store.server_ctime(id)?.filter(|seen| *seen != node.ctime);
     let mtime = node.is_folder().then_some(node.mtime);
     Ok(Some(NodeTimes { node: id, base_ctime, mtime, ctime: node.ctime }))
+}
+
+/// Returns when the last version of the deleted `file` lost the name `at`. An editor may have replaced the
+/// file many times, and the versions in between are never sent.
+fn last_save(file: &Node, at: &Location, store: &MirrorStore) -> Result<Timestamp> {
+    let catalog = store.catalog();
+    let mut time = file.ctime;
+    let (parent, name) = at.clone();
+    let deletion = Deleted { parent, name: name.clone(), node: file.id, at: time, had_other_links: false };
+    let former = FormerName { parent, name, node: file.id, moved_at: time };
+    let deleted = catalog.deletions_at(at, Some(&deletion), MAX_MERGED_SAVES)?;
+    let moved = catalog.former_names(at, Some(&former), MAX_MERGED_SAVES)?;
+    let mut departures: Vec<_> = deleted.iter().map(|deleted| (deleted.at, deleted.node)).collect();
+    departures.extend(moved.iter().map(|moved| (moved.moved_at, moved.node)));
+    departures.sort_unstable();
+    for (left_at, id) in departures {
+        let Some(next) = existing(catalog.node(id))? else { break };
+        let is_next_version = next.btime.0.abs_diff(time.0) <= MINUTE_NS.unsigned_abs();
+        if !is_next_version || store.pending_step_count(id, None)? > 0 {
+            break;
+        }
+        time = left_at;
+    }
+    Ok(time)
 }

@@ -191,7 +191,7 @@ fn queue_step(txn: &mut Txn<'_>, mut step: OutboxStep) -> Result<()> {
 /// name.
 ///
 /// Returns false if the rename needs its own entry. That is the case if the server may have the node, if the
-/// node replaces another, or if other entries refer to the node or its new name. If one of those entries
+/// node replaces another, or if other entries refer to the node or its names. If one of those entries
 /// frees the name, the server must not apply it long before it has the new content.
 ///
 /// The create moves to the end of the outbox, because a later entry may create the destination folder. No
@@ -207,6 +207,10 @@ fn rename_creation(txn: &mut Txn<'_>, step: &OutboxStep) -> Result<bool> {
     // may instead create something inside it.
     if new_node.node.id != *node || dirty::name_flag(txn, to)?.is_some() || queue::is_sent(txn, entry.number)?
     {
+        return Ok(false);
+    }
+    // If the file took its name from another one, it may be a new version that inherits share links.
+    if dirty::name_flag(txn, from)?.is_some_and(|flag| flag.count > 1) {
         return Ok(false);
     }
     let from = from.clone();

@@ -7,6 +7,7 @@ mod coalescing;
 mod conflict_records;
 mod convergence;
 mod device;
+mod documents;
 mod histories;
 mod identical;
 mod link_counts;

@@ -4,8 +4,8 @@
 mod names;
 pub(super) mod queries;
 
-use super::keys;
 use super::txn::Txn;
+use super::{documents, keys};
 use crate::catalog::{Deleted, RawTable};
 use larder_core::{Error, Location, Node, NodeId, Result, Timestamp};
 use std::collections::HashSet;
@@ -194,6 +194,7 @@ impl Txn<'_> {
             self.move_to_history(node, deletion);
             return Ok(());
         }
+        documents::ignore_damage(documents::untrack(self, node.id))?;
         self.delete_permanently(&node)
     }
 }

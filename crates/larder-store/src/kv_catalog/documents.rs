@@ -1,0 +1,270 @@
+//! Gives a file an identity that survives saving, for share links and favorites.
+//!
+//! Most editors save by replacing a file with a new node. A *document* follows its node through renames. It
+//! passes to another file if the same author gives that file the document's name within a minute, and the old
+//! node is deleted or left with a backup name. Only files that were passed to [`track`] are followed.
+//!
+//! | key in [`RawTable::Documents`] | value |
+//! |---|---|
+//! | `a` | empty; present once any file is tracked |
+//! | `n` node:8 | `Document` |
+//! | `d` document:8 | id:8 of the current node; without this record, both have the same id |
+//! | `v` parent:8 name | id:8 of the tracked node that last vacated the name |
+//!
+//! See `docs/decisions/0705-links-follow-documents.md`.
+
+use super::keys;
+use super::txn::Txn;
+use crate::catalog::{Author, Catalog, CatalogChange, Expect, Op, RawTable};
+use larder_core::{ErrorKind, Location, Name, Node, NodeId, Result, SECOND_NS, Timestamp};
+use serde::{Deserialize, Serialize};
+
+/// The longest time between the steps of one save.
+const SAVE_WINDOW_NS: i64 = 60 * SECOND_NS;
+/// The maximum number of former names that are remembered per document.
+const MAX_VACATED_NAMES: usize = 4;
+/// The maximum number of changes that a rename or an exchange reports after its first one.
+const MAX_RENAME_CHANGES: usize = 3;
+const TABLE: RawTable = RawTable::Documents;
+const ANY_TRACKED: &[u8] = b"a";
+
+#[derive(Serialize, Deserialize)]
+struct Document {
+    id: NodeId,
+    /// The current name; `None` if it was removed.
+    location: Option<Location>,
+    /// The names that the current node has lost, newest first.
+    vacated: Vec<VacatedName>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct VacatedName {
+    location: Location,
+    author: Option<Author>,
+    /// When the author made the change. On an offline device, this is long before the commit.
+    changed_at: Timestamp,
+    committed_at: Timestamp,
+    /// True if the node was replaced or renamed to a backup. The commit time then counts too, because a
+    /// device merges a series of saves into the removal of the first file and the creation of the last one.
+    is_start_of_save: bool,
+    /// The file that took the name in time, while the node still had a regular name elsewhere.
+    successor: Option<NodeId>,
+}
+
+/// Returns the node that currently holds a document. The node may be deleted.
+pub fn current_node(catalog: &dyn Catalog, document: NodeId) -> Result<NodeId> {
+    catalog.record(TABLE, &document_key(document))?.map_or(Ok(document), |id| keys::decode_id(&id))
+}
+
+/// Returns the id of the document that `node` holds, or `None` if its document has passed to another node.
+pub fn document_id(catalog: &dyn Catalog, node: NodeId) -> Result<Option<NodeId>> {
+    match catalog.record(TABLE, &node_key(node))? {
+        Some(bytes) => Ok(Some(keys::decode::<Document>(&bytes)?.id)),
+        None => Ok((current_node(catalog, node)? == node).then_some(node)),
+    }
+}
+
+/// Returns the document id of `node`, and the operations that must be committed before the id is stored. They
+/// fail with `Conflict` if the node has been renamed in the meantime.
+pub fn track(catalog: &dyn Catalog, node: &Node) -> Result<(NodeId, Vec<Op>)> {
+    let id = document_id(catalog, node.id)?.map_or_else(|| catalog.new_id(), Ok)?;
+    if !node.is_file() || catalog.record(TABLE, &node_key(node.id))?.is_some() {
+        return Ok((id, Vec::new()));
+    }
+    let location = node.name.clone().filter(|_| node.nlink > 0).map(|name| (node.parent, name));
+    let mut ops = Vec::new();
+    if let Some((parent, name)) = location.clone() {
+        ops.push(Op::Expect(Expect::Name(parent, name, Some(node.id))));
+    }
+    let mut set = |key, value| ops.push(Op::SetRecord { table: TABLE, key, value: Some(value) });
+    set(ANY_TRACKED.to_vec(), Vec::new());
+    set(node_key(node.id), keys::encode(&Document { id, location, vacated: Vec::new() }));
+    if id != node.id {
+        set(document_key(id), node.id.0.to_be_bytes().to_vec());
+    }
+    Ok((id, ops))
+}
+
+/// Updates the documents for the names that a commit has changed.
+pub(super) fn follow_changes(txn: &mut Txn<'_>) -> Result<()> {
+    if txn.committed.changes.is_empty() || txn.record(TABLE, ANY_TRACKED)?.is_none() {
+        return Ok(());
+    }
+    let changes = std::mem::take(&mut txn.committed.changes);
+    for (index, change) in changes.iter().enumerate() {
+        let outcome = match change {
+            CatalogChange::Unlinked { parent, name, node } => {
+                name_lost(txn, *node, (*parent, name.clone()), &changes[..index], &changes[index + 1..])
+            }
+            CatalogChange::Linked { parent, name, node } => name_taken(txn, *node, (*parent, name.clone())),
+            _ => Ok(()),
+        };
+        ignore_damage(outcome)?;
+    }
+    txn.committed.changes = changes;
+    Ok(())
+}
+
+/// Ignores a damaged record, which must not keep its file from being renamed, deleted or purged.
+pub(super) fn ignore_damage(outcome: Result<()>) -> Result<()> {
+    match outcome {
+        Err(error) if error.kind() == ErrorKind::Corrupt => {
+            tracing::warn!(%error, "share links and favorites cannot follow a file");
+            Ok(())
+        }
+        outcome => outcome,
+    }
+}
+
+/// Records that `node` lost a name. `before` and `after` are the other changes of the commit.
+fn name_lost(
+    txn: &mut Txn<'_>,
+    node: NodeId,
+    location: Location,
+    before: &[CatalogChange],
+    after: &[CatalogChange],
+) -> Result<()> {
+    let Some(mut document) = load(txn, node)? else { return Ok(()) };
+    if document.location.as_ref().is_some_and(|own| *own != location) {
+        // This was another hard link.
+        return Ok(());
+    }
+    document.location = after.iter().take(MAX_RENAME_CHANGES).find_map(|change| match change {
+        CatalogChange::Linked { parent, name, node: moved } if *moved == node => {
+            Some((*parent, name.clone()))
+        }
+        _ => None,
+    });
+    // A backup can have any name if the editor deletes it afterward.
+    for vacated in &document.vacated {
+        if let Some(successor) = vacated.successor
+            && document.location.is_none()
+            && is_near(vacated.changed_at, changed_at(txn, node))
+            && txn.entry(vacated.location.0, &vacated.location.1)? == Some(successor)
+            && load(txn, successor)?.is_none()
+        {
+            return hand_over(txn, document.id, node, successor, vacated.location.clone());
+        }
+    }
+    let is_start_of_save = match (&document.location, before.last(), after.first()) {
+        (Some((_, name)), ..) => is_backup_name(name, &location.1),
+        (
+            None,
+            Some(CatalogChange::Unlinked { node: a, .. }),
+            Some(CatalogChange::Linked { node: b, .. }),
+        ) => a == b,
+        _ => false,
+    };
+    document.vacated.retain(|vacated| vacated.location != location);
+    if document.vacated.len() == MAX_VACATED_NAMES
+        && let Some(oldest) = document.vacated.pop()
+    {
+        release_name(txn, node, &oldest.location)?;
+    }
+    txn.write(name_key(&location), Some(node.0.to_be_bytes().to_vec()));
+    let vacated = VacatedName {
+        location,
+        author: txn.author.clone(),
+        changed_at: changed_at(txn, node),
+        committed_at: txn.at,
+        is_start_of_save,
+        successor: None,
+    };
+    document.vacated.insert(0, vacated);
+    store(txn, node, &document)
+}
+
+/// Records that node `id` got a name, and gives it the document that had the name if this completes a save.
+fn name_taken(txn: &mut Txn<'_>, id: NodeId, location: Location) -> Result<()> {
+    if let Some(mut own) = load(txn, id)? {
+        // The node is a document itself, so it is not a new version of another one.
+        txn.write(name_key(&location), None);
+        own.location.get_or_insert(location);
+        return store(txn, id, &own);
+    }
+    let Some(previous) = txn.read(&name_key(&location))? else { return Ok(()) };
+    let previous = keys::decode_id(&previous)?;
+    // A draft is reported again when it is published.
+    let Some(file) = txn.find_node(id)?.filter(|node| node.is_file() && !node.draft) else { return Ok(()) };
+    txn.write(name_key(&location), None);
+    let Some(mut document) = load(txn, previous)? else { return Ok(()) };
+    let Some(vacated) = document.vacated.iter_mut().find(|vacated| vacated.location == location) else {
+        return Ok(());
+    };
+    // A new file took the name when it was created, however long it then took to write and upload.
+    let is_new = txn.node_before(id)?.is_none_or(|before| before.draft);
+    let is_in_time = is_near(vacated.changed_at, changed_at(txn, id))
+        || (is_new && is_near(vacated.changed_at, file.btime))
+        || (vacated.is_start_of_save && is_near(vacated.committed_at, txn.at));
+    if !is_in_time || vacated.author != txn.author {
+        return Ok(());
+    }
+    if document.location.as_ref().is_none_or(|(_, name)| is_backup_name(name, &location.1)) {
+        return hand_over(txn, document.id, previous, id, location);
+    }
+    vacated.successor = Some(id);
+    store(txn, previous, &document)
+}
+
+fn hand_over(txn: &mut Txn<'_>, id: NodeId, from: NodeId, to: NodeId, location: Location) -> Result<()> {
+    untrack(txn, from)?;
+    txn.set_record(TABLE, &document_key(id), Some(to.0.to_be_bytes().to_vec()))?;
+    store(txn, to, &Document { id, location: Some(location), vacated: Vec::new() })
+}
+
+/// Deletes the records of a node. Its document keeps pointing at it, because a link would otherwise fall back
+/// to the document's first node, which may still exist as a backup.
+pub(super) fn untrack(txn: &mut Txn<'_>, node: NodeId) -> Result<()> {
+    let Some(document) = load(txn, node)? else { return Ok(()) };
+    for vacated in &document.vacated {
+        release_name(txn, node, &vacated.location)?;
+    }
+    txn.set_record(TABLE, &node_key(node), None)
+}
+
+fn release_name(txn: &mut Txn<'_>, node: NodeId, location: &Location) -> Result<()> {
+    if txn.read(&name_key(location))?.is_some_and(|id| id == node.0.to_be_bytes()) {
+        txn.write(name_key(location), None);
+    }
+    Ok(())
+}
+
+/// Returns true if editors use `name` for a previous version of `original`, such as `a.txt~`, `a.blend1`,
+/// `a.bak` or `~WRL0001.tmp`.
+fn is_backup_name(name: &Name, original: &Name) -> bool {
+    let [name, original] = [name, original].map(|name| name.as_bytes().to_ascii_lowercase());
+    // Without an extension, a longer name is more likely a real one: `notes` becomes `notes 2025`.
+    let has_added_suffix = original.contains(&b'.') && name.starts_with(&original);
+    let has_backup_suffix =
+        ["~", ".bak", ".old", ".orig", ".tmp"].iter().any(|end| name.ends_with(end.as_bytes()));
+    name != original && (has_added_suffix || has_backup_suffix || name.starts_with(b"~"))
+}
+
+fn changed_at(txn: &Txn<'_>, node: NodeId) -> Timestamp {
+    txn.device_ctimes.get(&node).copied().unwrap_or(txn.at)
+}
+
+fn is_near(a: Timestamp, b: Timestamp) -> bool {
+    a.0.abs_diff(b.0) <= SAVE_WINDOW_NS.unsigned_abs()
+}
+
+fn load(txn: &Txn<'_>, node: NodeId) -> Result<Option<Document>> {
+    txn.record(TABLE, &node_key(node))?.map(|bytes| keys::decode(&bytes)).transpose()
+}
+
+fn store(txn: &mut Txn<'_>, node: NodeId, document: &Document) -> Result<()> {
+    txn.set_record(TABLE, &node_key(node), Some(keys::encode(document)))
+}
+
+fn node_key(node: NodeId) -> Vec<u8> {
+    [&b"n"[..], &node.0.to_be_bytes()].concat()
+}
+
+fn document_key(document: NodeId) -> Vec<u8> {
+    [&b"d"[..], &document.0.to_be_bytes()].concat()
+}
+
+/// Returns a full index key, because a name can be too long for [`Txn::set_record`].
+fn name_key((parent, name): &Location) -> Vec<u8> {
+    keys::record(TABLE, &[&b"v"[..], &parent.0.to_be_bytes(), name.as_bytes()].concat())
+}

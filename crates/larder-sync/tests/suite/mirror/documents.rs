@@ -1,0 +1,200 @@
+//! Tests that documents survive saving and never pass to unrelated files, whenever a device pushes.
+
+use super::{Device, ROOT, name};
+use larder_core::{HOUR_NS, ManifestRoot, NodeContent, NodeId, NodeKind, Result, Timestamp};
+use larder_store::catalog::{Author, NewNode, RawTable, Unlink};
+use larder_store::kv_catalog::documents;
+use larder_store::{Catalog, Commit, Durability, Op};
+use larder_testkit::{Random, Server, scaled};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Ways to save the file `F` that the server recognizes even if a device has merged several of them.
+const SAVES: [&str; 7] = [
+    "write F",
+    "new tmp; mv tmp F",
+    "mv F F~; new F",
+    "mv F F~; new F; rm F~",
+    "new tmp; mv F ~WRL1.tmp; mv tmp F; rm ~WRL1.tmp",
+    "new tmp; ln F backup; mv tmp F; rm backup",
+    "mv F F.bak; draft F; wait; write F",
+];
+/// Ways to save that the server recognizes only by their timing.
+const TIMED_SAVES: [&str; 5] = [
+    "rm F; new F",
+    "rm F; draft F; wait; write F",
+    "new tmp; rm F; mv tmp F",
+    "mv F aside; new F; rm aside",
+    "new tmp; swap tmp F; rm tmp",
+];
+
+struct World {
+    server: Arc<Server>,
+    device: Device,
+    is_online: bool,
+}
+
+impl World {
+    /// Returns a device with the file `a.txt`, and the document id of that file.
+    fn new(is_online: bool) -> (Self, NodeId) {
+        let server = Server::new();
+        let world = Self { device: Device::new(&server), server, is_online };
+        world.run("new a.txt; wait");
+        let document = world.track("a.txt");
+        (world, document)
+    }
+
+    fn track(&self, file: &str) -> NodeId {
+        self.device.settle();
+        let node = self.server.catalog.lookup(ROOT, &name(file)).expect("the file exists");
+        let (document, ops) = documents::track(&self.server.catalog, &node).expect("the catalog is readable");
+        ops.into_iter().for_each(|op| self.server.run(op).expect("the file is tracked"));
+        document
+    }
+
+    fn run(&self, script: &str) {
+        for step in script.split("; ") {
+            self.step(step).expect(step);
+            if self.is_online {
+                self.device.settle();
+            }
+        }
+    }
+
+    fn step(&self, step: &str) -> Result<()> {
+        let device = &self.device;
+        match step.split(' ').collect::<Vec<_>>()[..] {
+            ["new", file] => device.create_node(ROOT, file, Some(1)).map(drop),
+            ["mkdir", folder] => device.create_node(ROOT, folder, None).map(drop),
+            ["draft", file] => device.create_draft(ROOT, file),
+            ["write", file] => device.write(device.lookup(ROOT, file), 2),
+            ["mv", from, to] => device.rename((ROOT, from), (ROOT, to)),
+            ["ln", from, to] => {
+                device.run(Op::Link { node: device.lookup(ROOT, from), parent: ROOT, name: name(to) })
+            }
+            ["swap", a, b] => device.run(Op::Exchange { a: (ROOT, name(a)), b: (ROOT, name(b)) }),
+            ["rm", file] => device.remove(ROOT, file),
+            ["wait"] => {
+                self.server
+                    .set_clock(Timestamp(device.clock.fetch_add(HOUR_NS, Ordering::Relaxed) + HOUR_NS));
+                Ok(())
+            }
+            _ => panic!("unknown step {step}"),
+        }
+    }
+
+    /// Pushes all changes, and returns the name of a document unless it is deleted.
+    fn name_of(&self, document: NodeId) -> Option<String> {
+        self.device.settle();
+        let node = documents::current_node(&self.server.catalog, document).expect("the catalog is readable");
+        let names = self.server.catalog.names(node).expect("the node exists");
+        names.first().map(|(_, name)| name.to_string_lossy().into_owned())
+    }
+}
+
+#[test]
+fn only_a_save_passes_a_document_on() {
+    let saves = SAVES.into_iter().chain(TIMED_SAVES).map(|script| (script, Some("a.txt")));
+    let others = [
+        ("mv F b.txt; new F", Some("b.txt")),
+        ("new b.txt; mv F tmp; mv b.txt F; mv tmp b.txt", Some("b.txt")),
+        ("new b.txt; swap b.txt F", Some("b.txt")),
+        ("mv F F~; draft F; rm F; mv F~ F", Some("a.txt")),
+        ("ln F b.txt; rm b.txt; new b.txt", Some("a.txt")),
+        ("rm F; new F; wait; rm F; new F; wait; rm F; new F", Some("a.txt")),
+        ("mv F F~; new F; rm F~; wait; mv F b.txt; new F", Some("b.txt")),
+        ("rm F; new F; wait; mv F b.txt; new F", Some("b.txt")),
+        ("new tmp; mv tmp F; wait; rm F; wait; new F", None),
+        ("rm F; wait; new F; rm F; new F", None),
+        ("rm F; wait; new F", None),
+        ("new b.txt; wait; rm F; wait; mv b.txt F", None),
+        ("mv F b.txt; wait; new F; wait; rm b.txt", None),
+        ("rm F; mkdir F", None),
+    ];
+    for (script, expected) in saves.chain(others) {
+        for is_online in [true, false] {
+            let (world, document) = World::new(is_online);
+            world.run(&format!("{}; wait", script.replace('F', "a.txt")));
+            assert_eq!(world.name_of(document).as_deref(), expected, "{script}, online: {is_online}");
+        }
+    }
+}
+
+#[test]
+fn a_backup_can_become_a_document_of_its_own() {
+    let (world, document) = World::new(true);
+    world.run("mv a.txt a.txt~; new a.txt");
+    let backup = world.track("a.txt~");
+    assert_eq!(world.name_of(document).as_deref(), Some("a.txt"));
+    assert_eq!(world.name_of(backup).as_deref(), Some("a.txt~"));
+}
+
+#[test]
+fn a_file_by_another_author_does_not_inherit() {
+    for (creator, expected) in [("ann", Some("a.txt")), ("ben", None)] {
+        let (world, document) = World::new(true);
+        let catalog = &world.server.catalog;
+        let id = catalog.new_id().expect("an id is reserved");
+        let content = NodeContent::File(ManifestRoot::default());
+        let node = NewNode {
+            id,
+            kind: NodeKind::File,
+            mode: 0o644,
+            uid: 0,
+            gid: 0,
+            content,
+            mtime: None,
+            draft: false,
+        };
+        for (user, op) in [
+            ("ann", Op::Unlink { parent: ROOT, name: name("a.txt"), mode: Unlink::File }),
+            (creator, Op::Create { parent: ROOT, name: name("a.txt"), node: Box::new(node) }),
+        ] {
+            let author = Op::SetAuthor(Box::new(Author { user: Some(user.to_owned()), device: None }));
+            let commit = Commit::new(Timestamp(2 * HOUR_NS), vec![op, author], Durability::Process);
+            catalog.commit(commit).expect("the change is committed");
+        }
+        assert_eq!(world.name_of(document).as_deref(), expected);
+    }
+}
+
+#[test]
+fn a_damaged_record_does_not_block_its_file() {
+    let (world, document) = World::new(true);
+    let key = [&b"n"[..], &document.0.to_be_bytes()].concat();
+    let damage = Op::SetRecord { table: RawTable::Documents, key, value: Some(vec![0xff]) };
+    world.server.run(damage).expect("the record is written");
+    world.run("mv a.txt b.txt; rm b.txt");
+    assert_eq!(world.name_of(document), None);
+}
+
+/// The model is the name that the user expects: saving keeps it, renaming changes it, and deleting ends it.
+#[test]
+fn random_histories_match_the_model() {
+    let mut random = Random::seeded();
+    for _ in 0..scaled(100) {
+        let (mut world, document) = World::new(true);
+        let mut file = "a.txt".to_owned();
+        let mut is_deleted = false;
+        let mut history = Vec::new();
+        for round in 0..8 {
+            world.is_online = random.one_in(2);
+            let old_name = file.clone();
+            let script = match random.below(12) {
+                0 => {
+                    is_deleted = true;
+                    "rm F; wait; new F".to_owned()
+                }
+                1..=3 => {
+                    file = format!("{round}.txt");
+                    format!("mv F {file}; new F")
+                }
+                4..=6 => (*random.choose(&TIMED_SAVES)).to_owned(),
+                _ => [*random.choose(&SAVES), "wait", *random.choose(&SAVES)].join("; "),
+            };
+            world.run(&format!("{}; wait", script.replace('F', &old_name)));
+            history.push((script, world.is_online));
+            assert_eq!(world.name_of(document).as_ref(), (!is_deleted).then_some(&file), "{history:?}");
+        }
+    }
+}
