@@ -42,6 +42,7 @@ mod cache;
 pub mod clock;
 mod components;
 pub mod conflict;
+pub mod desktop_trash;
 mod device_rules;
 mod drive;
 mod events;

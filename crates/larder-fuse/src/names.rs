@@ -7,8 +7,10 @@ use crate::owners::Owners;
 use crate::replies::negative_entry;
 use crate::view::View;
 use fuser::{FileAttr, Owner};
-use larder_core::{ErrorKind, Name, Node, NodeContent, NodeId};
-use larder_drive::{Actor, MakeKind, NewMode, RenameFlags};
+use larder_core::{ErrorKind, Location, Name, Node, NodeContent, NodeId};
+use larder_drive::desktop_trash::is_move_to_trash;
+use larder_drive::{Actor, CommitEvent, Frontend, MakeKind, NewMode, RenameFlags};
+use larder_store::CatalogChange;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
@@ -155,6 +157,11 @@ impl View {
         };
         let from = (self.folder(args.ino), to_name(&args.name)?);
         let to = (self.folder(to), to_name(new_name)?);
+        if matches!(flags, RenameFlags::Replace | RenameFlags::NoReplace)
+            && is_move_to_trash(self.drive.catalog(), from.0, to.0)?
+        {
+            return self.trash(&args.actor, &from, to);
+        }
         let replaced = if flags.replace() { self.mount.lookup(to.0, &to.1).ok() } else { None };
         let (parent, name) = to.clone();
         self.mount.rename(&args.actor, from, to, flags)?;
@@ -164,6 +171,21 @@ impl View {
         let is_file = self.mount.lookup(parent, &name).is_ok_and(|node| !node.is_folder());
         if !is_file || flags == RenameFlags::Exchange {
             self.invalidator.on_folder_moved();
+        }
+        Ok(())
+    }
+
+    /// Deletes a file instead of moving it to a desktop's trash. The kernel assumes that the move took place,
+    /// so it is notified as if another frontend had then emptied the trash.
+    fn trash(&self, actor: &Actor, from: &Location, to: Location) -> FuseResult<()> {
+        for ((parent, name), node) in self.mount.trash(actor, from, to)? {
+            let changes = [CatalogChange::Unlinked { parent, name, node: node.id }];
+            self.invalidator.record_commit(&CommitEvent {
+                frontend: Frontend::Api,
+                mount: 0,
+                changes: &changes,
+            });
+            self.remember_unlinked(node);
         }
         Ok(())
     }

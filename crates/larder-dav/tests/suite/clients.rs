@@ -149,3 +149,30 @@ fn office_edits_in_place() {
     );
     assert_eq!(server.get("/dav/home/report.docx").text(), "second");
 }
+
+#[test]
+fn moving_to_a_desktop_trash_deletes() {
+    for (folder, status) in [
+        (".Trashes/501", 404),
+        ("d/.Trash-1000/files", 404),
+        (".Trash/0/files", 404),
+        (".Trash-x/files", 200),
+        ("d/501", 200),
+    ] {
+        let server = Server::start();
+        let mut path = "/dav/home".to_owned();
+        for name in folder.split('/') {
+            path = format!("{path}/{name}");
+            assert_eq!(server.status("MKCOL", &path, &[]), 201);
+        }
+        path.push_str("/a");
+        assert_eq!(server.send("PUT", "/dav/home/a", &[], "text").status, 201);
+        if status == 404 {
+            server.drive.retention().set_history_ns(0);
+            assert_eq!(server.status("MOVE", "/dav/home/a", &[("Destination", &path)]), 403);
+            server.drive.retention().set_history_ns(larder_core::DAY_NS);
+        }
+        assert_eq!(server.status("MOVE", "/dav/home/a", &[("Destination", &path)]), 201);
+        assert_eq!([server.get("/dav/home/a").status, server.get(&path).status], [404, status], "{folder}");
+    }
+}

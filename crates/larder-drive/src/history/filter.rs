@@ -1,6 +1,7 @@
 //! Searches a project's deletions by path, time and author.
 
 use super::deleted::DeletedEntry;
+use crate::desktop_trash::INFO_SUFFIX;
 use crate::{History, is_in_tree};
 use larder_core::{DrivePath, Node, NodeId, Result, Timestamp, existing, stop};
 use larder_store::catalog::{Author, Deleted, PAGE_SIZE};
@@ -96,7 +97,8 @@ impl<'a> DeletionSearch<'a> {
     }
 
     fn check_match(&mut self, deletion: Deleted) -> Result<Option<DeletionMatch>> {
-        if !self.filter.matches_time(deletion.at) {
+        // A file that a desktop trashes leaves a deleted record behind, which nobody wants to restore.
+        if !self.filter.matches_time(deletion.at) || deletion.name.as_bytes().ends_with(INFO_SUFFIX) {
             return Ok(None);
         }
         let author = self.author(deletion.at)?;

@@ -8,6 +8,7 @@ use crate::passwords::verify_password;
 use crate::records::{LinkVisits, Precondition, RecordChanges, ShareLink, Versioned};
 use crate::{id_offset, retry};
 use larder_core::{Error, ErrorCode, Name, Node, NodeId, Result};
+use larder_drive::desktop_trash::is_trash_name;
 use larder_drive::{Drive, is_in_tree, is_purged};
 use larder_store::Durability;
 use larder_store::catalog::RecordVersion;
@@ -50,6 +51,11 @@ impl ShareLinks {
             return Err(unknown_link());
         }
         let node = drive.node(id)?;
+        // An older release left trashed files in the tree.
+        if drive.path_of(id).is_ok_and(|path| path.names().iter().any(|name| is_trash_name(name.as_bytes())))
+        {
+            return Err(unknown_link());
+        }
         // If not all names of a hard-linked file are known, `is_in_tree` can return true even though the file
         // has been purged.
         if is_purged(drive.catalog(), &node)? {

@@ -535,3 +535,15 @@ fn links_and_stars_of_an_older_release_survive_saving() {
     assert_eq!(open(&services, &secret).expect("the link works").node.id, id("a"));
     assert_eq!(drive.favorites().list("ann").expect("they are readable"), [id("b")]);
 }
+
+#[test]
+fn links_into_a_desktop_trash_open_nothing() {
+    let (services, _) = services();
+    let [ann] = users(&services, ["ann"]);
+    let project = add_project(&services, &ann, "photos").id;
+    let drive = write_files(&services, &ann, &project);
+    let name = Name::new(".Trash-1000").expect("the name is valid");
+    drive.make_folder(&Actor::new(Frontend::Dav, 0, 0, "ann"), NodeId::ROOT, name, 0o700).expect("it is new");
+    let (_, secret) = create_link(&services, &ann, &project, &new_share(".Trash-1000")).expect("it exists");
+    assert_eq!(error_kind(open(&services, &secret)), ErrorKind::NotFound);
+}

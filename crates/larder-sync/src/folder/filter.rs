@@ -1,12 +1,16 @@
 //! Excludes paths from sync if they match the top-level `.larderignore` or the user's exclude list.
 //!
 //! Excluded paths are never deleted. Each side keeps whatever it has.
+//!
+//! If the folder is the root of a disk, it contains the desktop's trash. The trash is always excluded, so
+//! that trashing a file deletes it on the server.
 
 use super::journal::{Journal, JournalRecord};
 use super::root::LocalRoot;
 use super::summary::RunTracker;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use larder_core::{ChunkId, Error, ErrorKind, Result};
+use larder_drive::desktop_trash::is_trash_name;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::{ancestors, name};
 use larder_policy::folder_sync::{Row, Rows, SyncAction, SyncPlan};
@@ -45,6 +49,7 @@ impl Filter {
     /// Returns true if `path` is excluded. Assumes that none of its ancestors is excluded.
     pub(super) fn excludes(&self, path: &[u8], is_folder: bool) -> bool {
         LocalRoot::is_reserved(name(path))
+            || (is_folder && is_trash_name(path))
             || self.patterns.matched(Path::new(OsStr::from_bytes(path)), is_folder).is_ignore()
     }
 

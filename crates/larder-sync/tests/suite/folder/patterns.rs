@@ -122,3 +122,15 @@ fn new_remote_patterns_warn_about_excluded_items() {
     let summary = other.sync();
     assert_eq!((summary.excluded, summary.sent), (3, 0));
 }
+
+#[test]
+fn trashing_a_file_deletes_it_on_the_server() {
+    let (server, [one, _]) = devices(["a"]);
+    let file = node(&server, "a");
+    std::fs::create_dir_all(one.path(".Trash-1000/files")).expect("the trash is created");
+    std::fs::rename(one.path("a"), one.path(".Trash-1000/files/a")).expect("the file is trashed");
+    one.write("b", "other");
+    one.try_sync().expect("the folder syncs");
+    assert_eq!(server.catalog.node(file.id).expect("the file is in the history").nlink, 0);
+    assert!(server.catalog.lookup(file.parent, &name(".Trash-1000")).is_err());
+}
