@@ -49,14 +49,8 @@ pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Fail
         Some("F" | "f") => Replace::Nothing,
         Some(_) => return Err(Failure::bad_request("invalid Overwrite header: expected T or F")),
     };
-    let depth = match (call.depth()?, is_move) {
-        (None | Some(Depth::Infinity), _) => CopyDepth::Infinity,
-        (Some(Depth::Zero), false) => CopyDepth::Zero,
-        // Source: RFC 4918 § 9.9.2 for MOVE, § 9.8.3 for COPY.
-        (Some(_), _) => {
-            return Err(Failure::bad_request("invalid Depth header: expected infinity, or 0 for COPY"));
-        }
-    };
+    let depth =
+        if matches!(call.depth()?, Some(Depth::Zero)) { CopyDepth::Zero } else { CopyDepth::Infinity };
     let queue = call.queue.clone();
     let to = Target { url, replace, service, is_cross_project };
     // On a concurrent change, resolve both URLs and check the preconditions again, because clients cannot
@@ -141,6 +135,14 @@ fn resolve_endpoints(call: &DavCall, to: &Target, final_symlink: FinalSymlink) -
     let Resolved::Found(source) = resolved else {
         return Err(Error::not_found(call.head.uri.path()).into());
     };
+    // Depth is ignored for files. Source: RFC 4918 § 9.8.3, § 9.9.2 and § 10.2.
+    let is_shallow = matches!(
+        (call.depth()?, call.method().as_str()),
+        (Some(Depth::One), _) | (Some(Depth::Zero), "MOVE")
+    );
+    if is_shallow && source.node.is_folder() {
+        return Err(Failure::bad_request("invalid Depth header: expected infinity, or 0 for COPY"));
+    }
     let service = &call.service;
     let overlap_error = || {
         Failure::new(StatusCode::FORBIDDEN, "source and destination are the same, or one contains the other")

@@ -14,9 +14,6 @@ use std::sync::Arc;
 /// Handles DELETE. Any request body is ignored. See RFC 9110 § 9.3.5.
 pub(crate) async fn delete(call: Arc<DavCall>) -> Result<Response<Body>, Failure> {
     call.check_writable()?;
-    if !matches!(call.depth()?, None | Some(Depth::Infinity)) {
-        return Err(Failure::bad_request("invalid Depth header: DELETE accepts only infinity"));
-    }
     let queue = call.queue.clone();
     // On a concurrent change, resolve the URL and check the preconditions again, because clients cannot
     // handle such a conflict themselves.
@@ -36,6 +33,10 @@ fn remove(call: &DavCall) -> Result<(), Failure> {
     let Some((parent, name)) = entry else {
         return Err(Failure::new(StatusCode::FORBIDDEN, "projects cannot be deleted over WebDAV"));
     };
+    // Depth is ignored for files, for which lftp sends 0. Source: RFC 4918 § 10.2.
+    if !matches!(call.depth()?, None | Some(Depth::Infinity)) && node.is_folder() {
+        return Err(Failure::bad_request("invalid Depth header: DELETE accepts only infinity"));
+    }
     // Require the name to still refer to this node, so that a file that a mount creates under the same name
     // in the meantime is not deleted.
     expect.push(Expect::Name(parent, name.clone(), Some(node.id)));

@@ -196,6 +196,7 @@ impl BatchSource for Page {
                 break;
             }
             match self.walk.step()? {
+                WalkStep::Entry(name, _) if larder_drive::is_clutter(name.as_bytes()) => {}
                 WalkStep::Entry(name, node) => {
                     let (slash, size) = if node.is_folder() {
                         ("/", String::new())

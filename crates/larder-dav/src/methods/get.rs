@@ -69,7 +69,9 @@ pub(crate) async fn get(call: &Arc<DavCall>) -> Result<Response<Body>, Failure> 
 /// Returns the media type for the extension of `name`, which must be a bare file name.
 pub(crate) fn media_type(name: &str) -> &'static str {
     // This is faster than `from_path`, which would first split the name into path components.
-    let parts = name.rsplit_once('.').filter(|(stem, _)| !stem.is_empty());
+    let parts = name.rsplit_once('.');
+    // Finder's `._photo.jpg` holds attributes, so clients must not treat it as an image.
+    let parts = parts.filter(|(stem, _)| !stem.is_empty() && !stem.starts_with("._"));
     let guessed = parts.and_then(|(_, extension)| mime_guess::from_ext(extension).first_raw());
     guessed.unwrap_or("application/octet-stream")
 }

@@ -276,7 +276,9 @@ fn plan(
     }
     let expected_entity_len =
         call.header_text("x-expected-entity-length")?.map(expected_length).transpose()?;
-    let len = [update_range.and_then(UpdateRange::len), declared_len, expected_entity_len]
+    // The expected length comes before Content-Length, because some proxies drop the body that Finder
+    // streams.
+    let len = [update_range.and_then(UpdateRange::len), expected_entity_len, declared_len]
         .into_iter()
         .flatten()
         .next();
@@ -284,7 +286,7 @@ fn plan(
         && expected != declared_len
     {
         return Err(Failure::bad_request(format!(
-            "length mismatch: the range has {expected} bytes, the body {declared_len}"
+            "length mismatch: expected {expected} bytes, but the body has {declared_len}"
         )));
     }
     if start.saturating_add(len.unwrap_or(0)) > MAX_FILE_BYTES {

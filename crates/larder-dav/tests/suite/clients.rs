@@ -176,3 +176,32 @@ fn moving_to_a_desktop_trash_deletes() {
         assert_eq!([server.get("/dav/home/a").status, server.get(&path).status], [404, status], "{folder}");
     }
 }
+
+#[test]
+fn depth_is_ignored_for_files() {
+    let server = Server::start();
+    for depth in ["0", "1"].map(|depth| ("Depth", depth)) {
+        assert_eq!(server.send("PUT", "/dav/home/a", &[], "text").status, 201);
+        assert_eq!(server.status("COPY", "/dav/home/a", &[depth, ("Destination", "/dav/home/b")]), 201);
+        assert_eq!(server.status("MOVE", "/dav/home/a", &[depth, ("Destination", "/dav/home/b")]), 204);
+        assert_eq!(server.status("DELETE", "/dav/home/b", &[depth]), 204);
+    }
+}
+
+#[test]
+fn finder_upload_that_lost_its_body_changes_nothing() {
+    let server = Server::start();
+    let expected = ("X-Expected-Entity-Length", "4");
+    assert_eq!(server.send("PUT", "/dav/home/a", &[expected], "text").status, 201);
+    assert_eq!(server.send("PUT", "/dav/home/a", &[expected], "").status, 400);
+    assert_eq!(server.get("/dav/home/a").text(), "text");
+}
+
+#[test]
+fn finder_attribute_files_are_listed_for_clients_but_are_not_images() {
+    let server = Server::start();
+    assert_eq!(server.send("PUT", "/dav/home/._a.jpg", &[FINDER], "attributes").status, 201);
+    let listing = server.send("PROPFIND", "/dav/home/", &[("Depth", "1")], "").text();
+    assert!(listing.contains("._a.jpg") && !listing.contains("image/"), "{listing}");
+    assert!(!server.get("/dav/home/").text().contains("._a.jpg"));
+}
