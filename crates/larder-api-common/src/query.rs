@@ -46,7 +46,7 @@ impl<'a> Query<'a> {
         pairs.map(|pair| pair.split_once('=').map_or(pair, |(name, _)| name))
     }
 
-    /// Returns the decoded value of `field`. A plus sign is not a space.
+    /// Returns the decoded value of `field`. A plus sign stands for a space, as in HTML forms.
     ///
     /// # Errors
     /// 400 if the field occurs twice or is not percent-encoded UTF-8.
@@ -58,7 +58,7 @@ impl<'a> Query<'a> {
             return Err(Failure::invalid(field, "parameter given more than once"));
         }
         let invalid = || Failure::invalid(field, "expected percent-encoded UTF-8");
-        let bytes = unescape_bytes(value).map_err(|_| invalid())?;
+        let bytes = unescape_bytes(&value.replace('+', " ")).map_err(|_| invalid())?;
         String::from_utf8(bytes).map(Some).map_err(|_| invalid())
     }
 
@@ -178,13 +178,13 @@ mod tests {
 
     #[test]
     fn names_are_decoded_twice() {
-        let uri = uri("after=50%2525%25FF+%C3%A4&other");
+        let uri = uri("after=50%2525%25FF+%2B%C3%A4&other");
         let name = Query::from_uri(&uri)
             .expect("the query is short")
             .after_name()
             .expect("the name is valid")
             .expect("there is a name");
-        assert_eq!(name.as_bytes(), b"50%\xff+\xc3\xa4");
+        assert_eq!(name.as_bytes(), b"50%\xff +\xc3\xa4");
     }
 
     #[test]

@@ -21,7 +21,10 @@ fn to_jiff(at: Timestamp) -> jiff::Timestamp {
 /// # Errors
 /// `Invalid` if `text` is not a timestamp or is out of range.
 pub fn parse(field: &str, text: &str) -> Result<Timestamp> {
-    let at: Option<jiff::Timestamp> = text.parse().ok();
+    // In a query, the plus sign of an offset arrives as a space unless the client has encoded it.
+    let with_plus =
+        || text.rsplit_once(' ').and_then(|(time, offset)| format!("{time}+{offset}").parse().ok());
+    let at: Option<jiff::Timestamp> = text.parse().ok().or_else(with_plus);
     let at = at.and_then(|at| i64::try_from(at.as_nanosecond()).ok());
     at.map(Timestamp)
         .ok_or_else(|| Error::invalid(format!("{field}: expected a time such as 2027-03-20T14:00:00Z")))
@@ -42,6 +45,7 @@ mod tests {
         let at = parse("since", "2026-11-20T19:00:00+01:00").expect("the time is valid");
         assert_eq!((at.secs(), rfc3339(at)), (1_795_197_600, "2026-11-20T18:00:00Z".into()));
         assert_eq!(rfc9110(at), "Fri, 20 Nov 2026 18:00:00 GMT");
+        assert_eq!(parse("since", "2026-11-20T19:00:00 01:00").expect("the time is valid"), at);
         let exact = Timestamp(at.0 + 5);
         assert_eq!(parse("since", &rfc3339(exact)).expect("the time is valid"), exact);
         for bad in ["", "now", "2026-11-20", "2026-13-01T00:00:00Z", "9999-01-01T00:00:00Z"] {

@@ -79,6 +79,7 @@ impl RequestGuard {
         if let Some(base) = self.base(request, client) {
             rewrite::strip_base_path(request, base, public_url);
         }
+        rewrite::merge_leading_slashes(request.uri_mut());
         client
     }
 

@@ -9,6 +9,7 @@ use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use larder_core::{Error, ErrorCode, ErrorParams, Result};
+use unicode_normalization::UnicodeNormalization;
 
 /// Maximum length of a password, in bytes. It bounds how much input a request without a valid login can make
 /// the server hash.
@@ -60,7 +61,7 @@ pub(crate) fn hash(password: &str, random: fn(&mut [u8])) -> Result<String> {
     let mut salt = [0; 16];
     random(&mut salt);
     let hash: PasswordHash = Argon2::default()
-        .hash_password_with_salt(password.as_bytes(), &salt)
+        .hash_password_with_salt(normalized(password).as_bytes(), &salt)
         .map_err(|e| Error::unavailable("hashing a password").with_source(e.to_string()))?;
     Ok(hash.to_string())
 }
@@ -81,5 +82,14 @@ pub(crate) fn unmatchable_hash(random: fn(&mut [u8])) -> String {
 pub(crate) fn verify_password(password: &str, hash: &str) -> Result<bool> {
     let parsed = PasswordHash::new(hash)
         .map_err(|e| Error::corrupt("damaged password hash").with_source(e.to_string()))?;
-    Ok(Argon2::default().verify_password(password.as_bytes(), &parsed).is_ok())
+    let matches = |text: &str| Argon2::default().verify_password(text.as_bytes(), &parsed).is_ok();
+    let composed = normalized(password);
+    // Older releases hashed a password as it was typed.
+    Ok(matches(&composed) || (composed != password && matches(password)))
+}
+
+/// Returns the composed form (NFC), because systems encode accented letters differently. Source: RFC 8265 §
+/// 4.2.
+fn normalized(password: &str) -> String {
+    password.nfc().collect()
 }

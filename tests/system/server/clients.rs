@@ -1,5 +1,6 @@
 //! Tests common WebDAV clients against the built binary, with authentication.
 
+use crate::support::http::{Client, JSON, base64};
 use crate::support::server::{PASSWORD, Server, TestEnv};
 use crate::support::watchdog::Watchdog;
 use crate::support::{is_root, missing_requirement, process, skip};
@@ -291,4 +292,38 @@ fn gvfs_mounts_the_drive() {
     assert!(output.stdout.contains("two") && output.stdout.contains("filesystem::free"), "{output}");
     server.stop();
     env.assert_no_panic();
+}
+
+#[test]
+fn lftp_uploads_renames_and_deletes() {
+    let Some((env, server)) = start_or_skip(false, &["lftp"]) else { return };
+    let script = format!(
+        "set cmd:fail-exit yes; open -u 'admin,{PASSWORD}' {}/; \
+         mkdir d; put {1} -o d/a; put {1} -o d/b; set http:use-propfind yes; mv d/a d/c; rm d/c; rm -r d",
+        url(&server),
+        tree(&env).join("big").display(),
+    );
+    process::run(Command::new("lftp").args(["-c", &script]).env("HOME", env.path("home")), TIMEOUT_SECS).ok();
+    assert_eq!(
+        server.client().send("GET", "/dav/home/d/", &[], b"").expect("the server responds").status,
+        404
+    );
+    server.stop();
+}
+
+#[test]
+fn spellings_of_common_http_libraries_are_accepted() {
+    let Some((_env, server)) = start_or_skip(false, &[]) else { return };
+    let mut admin = server.client();
+    admin.ok("MKCOL", "//dav/home/new", &[], b"");
+    let destination = format!("http://{}//dav/home/My%20C++", server.address());
+    admin.ok("MOVE", "//dav/home/new", &[("Destination", &destination)], b"");
+    admin.ok("GET", "/api/projects/home/entries?path=My+C%2B%2B", &[], b"");
+    admin.ok("GET", "/api/audit?since=2026-01-01T00:00:00+01:00", &[], b"");
+    admin.ok("POST", "/api/users", &[JSON], br#"{"name": "jo", "password": "aus-Ko\u0308ln-1"}"#);
+    for pair in ["jo:aus-K\u{f6}ln-1".as_bytes(), "jo:aus-Ko\u{308}ln-1".as_bytes(), b"jo:aus-K\xf6ln-1"] {
+        let header = format!("Basic {}", base64(pair));
+        Client::anonymous(server.address()).ok("GET", "/api/projects", &[("Authorization", &header)], b"");
+    }
+    server.stop();
 }

@@ -164,8 +164,7 @@ function buildUrl(template: string, { params, query = {} }: Request): string {
   });
   const defined = Object.entries(query).filter(([, value]) => value !== undefined);
   const search = new URLSearchParams(defined.map(([name, value]) => [name, String(value)])).toString();
-  // `+` means a space only in forms.
-  return basePath + path + (search && "?" + search.replaceAll("+", "%20"));
+  return basePath + path + (search && "?" + search);
 }
 
 /** In JSON, the API writes a byte that is not UTF-8 as U+FFFD and two hex digits. URLs carry the byte itself. */

@@ -101,7 +101,12 @@ pub(crate) fn is_visible(kind: NodeKind) -> bool {
 
 /// Returns the part of the path of `uri` below `prefix`.
 fn strip_prefix<'a>(uri: &'a Uri, prefix: &str) -> Option<&'a str> {
-    uri.path().strip_prefix(prefix).filter(|rest| rest.is_empty() || rest.starts_with('/'))
+    let mut path = uri.path();
+    // A client that requests `//dav/` uses the same spelling in Destination.
+    while path.starts_with("//") {
+        path = &path[1..];
+    }
+    path.strip_prefix(prefix).filter(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// Parses the path of `uri` below `prefix`.

@@ -30,6 +30,17 @@ pub(crate) fn strip_base_path<B>(request: &mut Request<B>, base: BasePath, publi
     }
 }
 
+/// Reduces the slashes at the start of the path to one. Clients send `//dav/` if they append a path to a URL
+/// that ends with a slash.
+pub(crate) fn merge_leading_slashes(uri: &mut Uri) {
+    let Some(target) = uri.path_and_query().filter(|target| target.path().starts_with("//")) else { return };
+    let mut parts = uri.clone().into_parts();
+    parts.path_and_query = format!("/{}", target.as_str().trim_start_matches('/')).parse().ok();
+    if let Ok(merged) = Uri::from_parts(parts) {
+        *uri = merged;
+    }
+}
+
 /// Returns the URL with `base` stripped, or `None` if it is unchanged.
 fn strip_from_uri(uri: &Uri, base: &BasePath) -> Option<Uri> {
     if *base == BasePath::default() {
