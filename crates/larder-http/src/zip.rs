@@ -1,7 +1,8 @@
 //! Encodes the records of a zip archive. See PKWARE APPNOTE 6.3.10, § 4.3 to § 4.5.
 //!
 //! Files are stored uncompressed and their checksums follow the content, so the length of every record is
-//! known before any file is read.
+//! known before any file is read. The content is wrapped in uncompressed DEFLATE blocks (RFC 1951 § 3.2.4),
+//! because streaming readers such as Java's accept a trailing checksum only for DEFLATE.
 
 use jiff::tz::Offset;
 use larder_core::Timestamp;
@@ -20,6 +21,13 @@ const MADE_BY: u16 = (3 << 8) | VERSION;
 const UTF8: u16 = 1 << 11;
 /// The flag for entries whose checksum follows the content in a data descriptor.
 const HAS_DATA_DESCRIPTOR: u16 = 1 << 3;
+/// The compression methods.
+const STORED: u16 = 0;
+const DEFLATE: u16 = 8;
+/// The content in each DEFLATE block but the last.
+const BLOCK_BYTES: u64 = u16::MAX as u64;
+/// The length of the header of an uncompressed DEFLATE block.
+const BLOCK_HEADER_BYTES: u64 = 5;
 
 /// The range of MS-DOS timestamps: from the start of 1980 to the end of 2107.
 const DOS_FIRST_S: i64 = 315_532_800;
@@ -42,20 +50,44 @@ pub struct ZipEntry {
 }
 
 impl ZipEntry {
-    /// Returns the offset of the entry's content.
+    /// Returns the length of the content including its block headers, saturating at `u64::MAX`.
+    pub fn encoded_bytes(&self) -> u64 {
+        encoded_length(self.size_bytes)
+    }
+
+    /// Returns how many bytes of the content precede `position` in the archive.
+    pub fn content_before(&self, position: u64) -> u64 {
+        content_length(position.saturating_sub(self.content_start())).min(self.size_bytes)
+    }
+
+    /// Returns the header of the block that holds the content byte at `offset`, and the content in that
+    /// block.
+    pub fn block(&self, offset: u64) -> (Vec<u8>, Range<u64>) {
+        let start = offset - offset % BLOCK_BYTES;
+        let end = start.saturating_add(BLOCK_BYTES).min(self.size_bytes);
+        let [low, high] = ((end - start) as u16).to_le_bytes();
+        (vec![u8::from(end == self.size_bytes), low, high, !low, !high], start..end)
+    }
+
+    /// Returns true if the sizes are stored in zip64 fields.
+    fn is_large(&self) -> bool {
+        to_u32_field(self.encoded_bytes()) == ZIP64_U32
+    }
+
+    /// Returns the offset of the entry's first block.
     pub fn content_start(&self) -> u64 {
         self.start.saturating_add(self.header().len() as u64)
     }
 
     /// Returns the offset of the next entry, saturating at `u64::MAX`.
     pub fn end_offset(&self) -> u64 {
-        self.content_start().saturating_add(self.size_bytes).saturating_add(self.trailer().len() as u64)
+        self.content_start().saturating_add(self.encoded_bytes()).saturating_add(self.trailer().len() as u64)
     }
 
     /// Returns the local file header, which precedes the content.
     pub fn header(&self) -> Vec<u8> {
-        let size = self.size_bytes;
-        let zip64_field = if to_u32_field(size) == ZIP64_U32 { zip64(&[size, size]) } else { Vec::new() };
+        let zip64_field =
+            if self.is_large() { zip64(&[self.size_bytes, self.encoded_bytes()]) } else { Vec::new() };
         let extra = [self.time_field(), zip64_field].concat();
         [&b"PK\x03\x04"[..], &self.common_fields(0, &extra), self.path.as_bytes(), &extra].concat()
     }
@@ -63,21 +95,22 @@ impl ZipEntry {
     /// Returns the data descriptor, which follows the content and holds the checksum. It is empty if there is
     /// no content.
     pub fn trailer(&self) -> Vec<u8> {
-        let size = self.size_bytes;
-        let sizes = match to_u32_field(size) {
+        let sizes = [self.encoded_bytes(), self.size_bytes];
+        let sizes = match to_u32_field(self.encoded_bytes()) {
             0 => return Vec::new(),
-            ZIP64_U32 => [size.to_le_bytes(); 2].concat(),
-            bytes => [bytes.to_le_bytes(); 2].concat(),
+            ZIP64_U32 => sizes.map(u64::to_le_bytes).concat(),
+            _ => sizes.map(|size| to_u32_field(size).to_le_bytes()).concat(),
         };
         [&b"PK\x07\x08"[..], &self.crc.unwrap_or_default().to_le_bytes(), &sizes].concat()
     }
 
     /// Returns the entry's record in the central directory.
     pub fn directory_record(&self) -> Vec<u8> {
-        let size = self.size_bytes;
-        let numbers = [size, size, self.start];
-        let zip64_field: Vec<u64> =
-            numbers.into_iter().filter(|number| to_u32_field(*number) == ZIP64_U32).collect();
+        let mut zip64_field =
+            if self.is_large() { vec![self.size_bytes, self.encoded_bytes()] } else { Vec::new() };
+        if to_u32_field(self.start) == ZIP64_U32 {
+            zip64_field.push(self.start);
+        }
         let zip64_field = if zip64_field.is_empty() { Vec::new() } else { zip64(&zip64_field) };
         let extra = [self.time_field(), zip64_field].concat();
         [
@@ -104,15 +137,15 @@ impl ZipEntry {
 
     /// Returns the fields shared by the local header and the central directory record.
     fn common_fields(&self, crc: u32, extra: &[u8]) -> Vec<u8> {
-        let size = to_u32_field(self.size_bytes);
-        let flags = if size == 0 { UTF8 } else { UTF8 | HAS_DATA_DESCRIPTOR };
+        let encoded = to_u32_field(self.encoded_bytes());
+        let size = if self.is_large() { ZIP64_U32 } else { to_u32_field(self.size_bytes) };
+        let (flags, method) = if size == 0 { (UTF8, STORED) } else { (UTF8 | HAS_DATA_DESCRIPTOR, DEFLATE) };
         let [time, date] = dos_time(self.mtime);
         let lengths = [self.path.len() as u16, extra.len() as u16];
-        // The third field is the compression method, where 0 means stored.
-        let u16_fields = [VERSION, flags, 0, time, date].map(u16::to_le_bytes).concat();
+        let u16_fields = [VERSION, flags, method, time, date].map(u16::to_le_bytes).concat();
         // The local header also gets the real sizes. The format allows them to be 0 there, but some
         // applications read only that header.
-        let u32_fields = [crc, size, size].map(u32::to_le_bytes).concat();
+        let u32_fields = [crc, encoded, size].map(u32::to_le_bytes).concat();
         [u16_fields, u32_fields, lengths.map(u16::to_le_bytes).concat()].concat()
     }
 
@@ -122,6 +155,17 @@ impl ZipEntry {
         let secs = self.mtime.secs().clamp(i32::MIN.into(), i32::MAX.into()) as i32;
         [&b"UT\x05\0\x01"[..], &secs.to_le_bytes()].concat()
     }
+}
+
+/// Returns the length of the first `content_bytes` of a file including their block headers.
+pub fn encoded_length(content_bytes: u64) -> u64 {
+    content_bytes.saturating_add(content_bytes.div_ceil(BLOCK_BYTES) * BLOCK_HEADER_BYTES)
+}
+
+/// Returns how much content is in the first `encoded_bytes` of a file's blocks.
+pub fn content_length(encoded_bytes: u64) -> u64 {
+    let block = BLOCK_HEADER_BYTES + BLOCK_BYTES;
+    encoded_bytes / block * BLOCK_BYTES + (encoded_bytes % block).saturating_sub(BLOCK_HEADER_BYTES)
 }
 
 /// Returns the end-of-central-directory records for an archive with `count` entries, whose central directory

@@ -327,3 +327,18 @@ fn spellings_of_common_http_libraries_are_accepted() {
     }
     server.stop();
 }
+
+#[test]
+#[ignore = "Java is large; tests/run soak runs it"]
+fn java_reads_an_archive_as_a_stream() {
+    let Some((env, server)) = start_or_skip(false, &["jar", "rclone"]) else { return };
+    let tree = tree(&env);
+    std::fs::write(tree.join("one block"), vec![7; 65_535]).expect("the file is written");
+    rclone(&env, &server, "other", &["copy", path_str(&tree), ":webdav:tree"]);
+    let archive = server.client().ok("GET", "/api/projects/home/files/tree?zip", &[], b"").body;
+    std::fs::write(env.path("tree.zip"), archive).expect("the archive is written");
+    let script = "mkdir back && cd back && LC_ALL=C.UTF-8 jar x <../tree.zip";
+    process::run(Command::new("sh").args(["-c", script]).current_dir(env.path("")), TIMEOUT_SECS).ok();
+    assert_same(&tree, &env.path("back"));
+    server.stop();
+}

@@ -218,7 +218,7 @@ fn unzip_accepts_an_archive_beyond_four_gibibytes() {
     let len: u64 =
         head.header("content-length").expect("there is a length").parse().expect("the text is a number");
 
-    // Everything between the first and last records is zeros, so a sparse file avoids using disk space.
+    // Between the first and last records are only zeros and block headers, so a sparse file saves disk space.
     let archive = env.path("large.zip");
     let mut file = OpenOptions::new().create_new(true).write(true).open(&archive).expect("a file is made");
     file.set_len(len).expect("the file has one long hole");
@@ -228,6 +228,13 @@ fn unzip_accepts_an_archive_beyond_four_gibibytes() {
         curl(&server, &path, &["-f", "-r", &range, "-o", text(&part)]);
         file.seek(SeekFrom::Start(start)).expect("the position is valid");
         file.write_all(&fs::read(&part).expect("the part is read")).expect("the part is written");
+    }
+    let head = server.client().ok("GET", &path, &[("Range", "bytes=0-399")], b"").body;
+    let full_block = [0, 0xff, 0xff, 0, 0];
+    let first = head.windows(5).position(|bytes| bytes == full_block).expect("there is a block");
+    for start in (first as u64..len - 400).step_by(65_540) {
+        file.seek(SeekFrom::Start(start)).expect("the position is valid");
+        file.write_all(&full_block).expect("the header is written");
     }
     drop(file);
     // `last` is stored beyond the 4 GiB offset. Test only this file, because unzip reads byte by byte and

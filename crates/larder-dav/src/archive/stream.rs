@@ -12,6 +12,7 @@ use bytes::Bytes;
 use crc32fast::Hasher;
 use larder_core::{Error, Result, stop};
 use larder_drive::{Drive, FileReader};
+use larder_http::zip;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -45,6 +46,8 @@ pub(super) struct ArchiveStream {
     part: ArchivePart,
     /// The start of that part.
     part_start: u64,
+    /// Content that has been read, but belongs to later blocks.
+    unsent: Bytes,
     /// The file that is being sent.
     sending: Option<OpenFile>,
     /// The entries that the client already has, but whose checksums are still needed.
@@ -100,9 +103,8 @@ impl ArchiveStream {
         let part = first_start.map_or(ArchivePart::End, |_| ArchivePart::Header(first));
         // If the range starts inside a file, the cached checksum may not cover the skipped bytes.
         let lacks_checksum = layout.entries.get(first).is_some_and(|entry| {
-            let content_start = entry.zip.content_start();
-            let end = content_start + entry.zip.size_bytes;
-            let skipped = range.start.min(end).saturating_sub(content_start);
+            let end = entry.zip.content_start() + entry.zip.encoded_bytes();
+            let skipped = entry.zip.content_before(range.start);
             range.end > end && checksums.get(entry.content_id).prefix_bytes < skipped
         });
         // The central directory needs the checksums of all files.
@@ -114,6 +116,7 @@ impl ArchiveStream {
             range,
             part,
             part_start: first_start.unwrap_or_default(),
+            unsent: Bytes::new(),
             sending: None,
             skipped_entries,
             needed_checksum: lacks_checksum.then_some(first),
@@ -124,7 +127,7 @@ impl ArchiveStream {
     fn part_length(&self) -> u64 {
         let entries = &self.layout.entries;
         let record = match self.part {
-            ArchivePart::Content(index) => return entries[index].zip.size_bytes,
+            ArchivePart::Content(index) => return entries[index].zip.encoded_bytes(),
             ArchivePart::Header(index) => entries[index].zip.header(),
             ArchivePart::Trailer(index) => entries[index].zip.trailer(),
             ArchivePart::DirectoryRecord(index) => entries[index].zip.directory_record(),
@@ -159,7 +162,7 @@ impl ArchiveStream {
         let to = length.min(self.range.end - self.part_start);
         let entries = &self.layout.entries;
         let record = match self.part {
-            ArchivePart::Content(index) => return self.content(index, from..to).map(Some),
+            ArchivePart::Content(index) => return self.blocks(index, from..to).map(Some),
             ArchivePart::Trailer(index) | ArchivePart::DirectoryRecord(index)
                 if entries[index].zip.crc.is_none() =>
             {
@@ -172,6 +175,23 @@ impl ArchiveStream {
             ArchivePart::End => self.layout.end_records(),
         };
         Ok(Some(Bytes::from(record).slice(from as usize..to as usize)))
+    }
+
+    /// Returns the next bytes in `range` of a file's blocks: either a block header or content.
+    fn blocks(&mut self, index: usize, range: Range<u64>) -> Result<Bytes> {
+        let offset = zip::content_length(range.start);
+        let (header, block) = self.layout.entries[index].zip.block(offset);
+        let header_start = zip::encoded_length(block.start);
+        let [from, to] =
+            [range.start, range.end].map(|edge| (edge - header_start).min(header.len() as u64) as usize);
+        if from < to {
+            return Ok(Bytes::from(header).slice(from..to));
+        }
+        if self.unsent.is_empty() {
+            self.unsent = self.content(index, offset..zip::content_length(range.end))?;
+        }
+        let length = self.unsent.len().min((block.end - offset) as usize);
+        Ok(self.unsent.split_to(length))
     }
 
     /// Returns the next bytes of a file, starting at `range.start`.

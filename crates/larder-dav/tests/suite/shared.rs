@@ -84,10 +84,21 @@ fn unpack(archive: &[u8]) -> Vec<(String, Vec<u8>)> {
         at += 46 + name_len + extra_len;
         assert_eq!(&archive[start..start + 4], b"PK\x03\x04");
         let content = start + 30 + number(start + 26, 2) + number(start + 28, 2);
-        let bytes = &archive[content..content + size];
-        assert_eq!(crc32fast::hash(bytes) as usize, crc);
-        assert!(size == 0 || number(content + size + 4, 4) == crc, "the checksum follows the content");
-        entries.push((String::from_utf8_lossy(name).into_owned(), bytes.to_vec()));
+        let mut bytes = Vec::new();
+        let mut block = content;
+        while bytes.len() < size {
+            let length = number(block + 1, 2);
+            bytes.extend_from_slice(&archive[block + 5..block + 5 + length]);
+            assert_eq!(
+                [number(block, 1), number(block + 3, 2)],
+                [usize::from(bytes.len() == size), length ^ 0xffff]
+            );
+            block += 5 + length;
+        }
+        assert_eq!(block - content, number(start + 18, 4));
+        assert_eq!(crc32fast::hash(&bytes) as usize, crc);
+        assert!(size == 0 || number(block + 4, 4) == crc, "the checksum follows the content");
+        entries.push((String::from_utf8_lossy(name).into_owned(), bytes));
     }
     assert_eq!(at, end, "the central directory is followed by the end record");
     entries
@@ -274,7 +285,23 @@ fn archives_over_4_gib_use_zip64() {
     let len: u64 =
         head.header("content-length").expect("there is a length").parse().expect("the text is a number");
     let start = share_server.send("GET", "/s/secret/?zip", &[("Range", "bytes=0-62")], "");
-    let field = [&b"\x01\0\x10\0"[..], &size_bytes.to_le_bytes(), &size_bytes.to_le_bytes()].concat();
+    let encoded_bytes = size_bytes + 5 * 65_538;
+    let field = [&b"\x01\0\x10\0"[..], &size_bytes.to_le_bytes(), &encoded_bytes.to_le_bytes()].concat();
     assert!(start.body.ends_with(&field), "{:?}", start.body);
-    assert_eq!(len - size_bytes, 392, "the records, and the small file");
+    assert_eq!(len - encoded_bytes, 397, "the records, and the small file");
+}
+
+#[test]
+fn archive_ranges_can_start_and_end_in_a_block_header() {
+    let server = server();
+    let share_server = share(&server, &server.node("d"));
+    let archive = share_server.get("/s/secret?zip");
+    let tag = archive.header("etag").expect("there is an ETag");
+    let first = archive.body.windows(5).position(|bytes| bytes == [0, 0xff, 0xff, 0, 0]);
+    let second = first.expect("there is a full block") + 65_540;
+    for start in second - 4..second + 7 {
+        for range in [start..start + 3, start..start + 70_000] {
+            assert!(get_range(&share_server, range.clone(), tag).body == archive.body[range], "from {start}");
+        }
+    }
 }

@@ -77,7 +77,7 @@ impl Archive {
     /// Returns the number of file content bytes that precede an offset in the archive.
     pub(super) fn content_before(&self, position: u64) -> u64 {
         let before = self.entries().take_while(|entry| entry.start < position);
-        before.map(|entry| position.saturating_sub(entry.content_start()).min(entry.size_bytes)).sum()
+        before.map(|entry| entry.content_before(position)).sum()
     }
 
     /// Returns the first records for a range that starts at `position`, when the content is read starting at
@@ -167,10 +167,19 @@ impl ArchiveWriter {
         let mut file_end = first.content_bytes;
         for (mut entry, index) in archive.entries_from(first).zip(first.index..) {
             output.add(entry.header().into()).await;
+            let file_start = file_end;
             file_end += entry.size_bytes;
             output.offset +=
-                entry.size_bytes - file_end.saturating_sub(self.content_offset).min(entry.size_bytes);
+                zip::encoded_length(self.content_offset.min(file_end).saturating_sub(file_start));
             while self.content_offset < file_end && output.offset < output.range.end {
+                let offset = self.content_offset - file_start;
+                let (header, block) = entry.block(offset);
+                if offset == block.start {
+                    output.add(header.into()).await;
+                    if output.offset >= output.range.end {
+                        break;
+                    }
+                }
                 if pending.is_empty() {
                     output.flush().await;
                     pending = self
@@ -179,8 +188,7 @@ impl ArchiveWriter {
                         .await?
                         .ok_or_else(|| Error::internal("the content ended early"))?;
                 }
-                let bytes =
-                    pending.split_to((file_end - self.content_offset).min(pending.len() as u64) as usize);
+                let bytes = pending.split_to((block.end - offset).min(pending.len() as u64) as usize);
                 update_checksum(&mut self.checksums.lock(), index, self.content_offset, &bytes);
                 self.content_offset += bytes.len() as u64;
                 output.add(bytes).await;

@@ -33,7 +33,11 @@ fn folder_downloads_as_a_zip_archive() {
         let full_archive = ben.send(&line, &[], b"").body;
         assert!([first, middle, end].concat() == full_archive);
         // These ranges start and end in every kind of zip record.
-        for start in (0..200).chain(full_archive.len() - 600..full_archive.len() - 40).step_by(23) {
+        for start in (0..200)
+            .chain(full_archive.len() - 600..full_archive.len() - 40)
+            .step_by(23)
+            .chain((65_650..65_720).step_by(3))
+        {
             let part = ben.send(&line, &[("Range", &format!("bytes={start}-{}", start + 39))], b"").body;
             assert_eq!(part, full_archive[start..start + 40], "from {start}");
         }
