@@ -70,7 +70,7 @@ mod xml_limits;
 mod xml_names;
 mod xml_writer;
 
-pub use archive::{ChecksumCache, RequestedArchive};
+pub use archive::{ChecksumCache, LargeArchive, RequestedArchive};
 pub use body::Body;
 pub use dialect::{Dialect, HistoryTarget, file_id_from_node, node_from_file_id};
 pub use failure::{Reason, error_response};

@@ -4,7 +4,7 @@
 use super::auth::password_events::PasswordUse;
 use super::auth::rejection::Rejection;
 use super::connection_access::ConnectionAccess;
-use super::connection_pool::ConnectionSlot;
+use super::connection_pool::{ConnectionSlot, Pause, PauseKind};
 use crate::bandwidth::accounts::{AccountTree, LimitPair, LimitTarget};
 use crate::system::clock::tick;
 use parking_lot::Mutex;
@@ -30,6 +30,8 @@ struct AccountState {
     limits: Arc<LimitPair>,
     /// The last use of the user's password.
     password_use: PasswordUse,
+    /// Set if the client may pause the current request.
+    pause_kind: Option<PauseKind>,
 }
 
 impl ConnectionAccount {
@@ -44,6 +46,7 @@ impl ConnectionAccount {
             user_limits: None,
             limits: accounts.root().clone(),
             password_use: PasswordUse::default(),
+            pause_kind: None,
         };
         let version = AtomicUsize::new(1);
         Self { accounts: accounts.clone(), state: Mutex::new(state), version, slot, access }
@@ -93,6 +96,17 @@ impl ConnectionAccount {
     /// Marks the connection as busy again, because the whole request has arrived.
     pub(crate) fn end_anonymous_wait(&self) {
         self.slot.busy();
+    }
+
+    /// Sets whether the client may pause the current request for longer than the client timeout.
+    pub(crate) fn allow_pause(&self, kind: Option<PauseKind>) {
+        self.state.lock().pause_kind = kind;
+    }
+
+    /// Counts the current request as paused. Returns `None` if the connection must be closed instead.
+    pub(crate) fn begin_pause(&self) -> Option<Pause> {
+        let kind = self.state.lock().pause_kind?;
+        self.slot.begin_pause(kind)
     }
 
     /// Waits for `delay`. Meanwhile the connection counts as idle, so it may be closed for a new one.

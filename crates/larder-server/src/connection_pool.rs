@@ -26,6 +26,32 @@ const PER_ADDRESS: SourceLimits = SourceLimits { anonymous: 64, closing: 16 };
 /// The limits for all networks of an IPv6 site (a /48). They are a quarter of the default connection limit
 /// and a quarter of [`MAX_CLOSING`].
 const PER_SITE: SourceLimits = SourceLimits { anonymous: 256, closing: 32 };
+/// The maximum number of paused transfers. Each holds 2 or 3 MiB of the memory budget.
+const MAX_PAUSES: usize = 32;
+/// The maximum number of paused transfers of one user or share link.
+const MAX_PAUSES_PER_USER: usize = MAX_PAUSES / USER_SHARE_DIVISOR;
+/// The maximum number of paused transfers of all share links together, because one user can create many
+/// links.
+const MAX_GUEST_PAUSES: usize = MAX_PAUSES / 2;
+
+/// The kind of client that may pause a transfer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PauseKind {
+    User,
+    Guest,
+}
+
+/// Counts a transfer as paused until it is dropped.
+pub(crate) struct Pause {
+    pool: Arc<ConnectionPool>,
+    id: u64,
+}
+
+impl Drop for Pause {
+    fn drop(&mut self) {
+        self.pool.state.lock().pauses.remove(&self.id);
+    }
+}
 
 /// The maximum numbers of connections from one source.
 struct SourceLimits {
@@ -51,6 +77,8 @@ struct PooledConnections {
     closing: usize,
     /// The number of WebSockets in dedicated slots.
     websockets: usize,
+    /// The user or share link of each paused transfer.
+    pauses: HashMap<u64, (Box<str>, PauseKind)>,
 }
 
 struct ConnectionState {
@@ -219,6 +247,23 @@ impl ConnectionSlot {
         state.websockets += usize::from(has_websocket_slot);
     }
 
+    /// Counts the connection's transfer as paused. Returns `None` if there are too many paused transfers.
+    pub(crate) fn begin_pause(&self, kind: PauseKind) -> Option<Pause> {
+        let mut state = self.pool.state.lock();
+        let user = state.connections.get(&self.id)?.user.clone()?;
+        let own = state.pauses.values().filter(|(other, _)| *other == user).count();
+        let guests = state.pauses.values().filter(|(_, kind)| *kind == PauseKind::Guest).count();
+        if state.pauses.len() >= MAX_PAUSES
+            || own >= MAX_PAUSES_PER_USER
+            || (kind == PauseKind::Guest && guests >= MAX_GUEST_PAUSES)
+        {
+            return None;
+        }
+        let id = self.pool.next_tick();
+        state.pauses.insert(id, (user, kind));
+        Some(Pause { pool: self.pool.clone(), id })
+    }
+
     /// Returns true while a request is being handled.
     pub(crate) fn is_busy(&self) -> bool {
         self.idle.load(Ordering::Acquire) == BUSY
@@ -308,6 +353,21 @@ mod tests {
         drop(slots);
         assert!(pool.admit(ip(6)).is_some());
         assert_eq!(pool.state.lock().closing, 0);
+    }
+
+    #[test]
+    fn pauses_are_limited_per_user_for_guests_and_in_total() {
+        let pool = ConnectionPool::new(1024, 0);
+        let take_all = |user: &str, kind| -> Vec<Pause> {
+            let slot = pool.admit(None).expect("there is room");
+            assert!(slot.begin_pause(kind).is_none() && slot.assign_to(user));
+            (0..100).filter_map(|_| slot.begin_pause(kind)).collect()
+        };
+        let guests = ["link 1", "link 2", "link 3"].map(|link| take_all(link, PauseKind::Guest));
+        let users = ["ann", "ben", "cy"].map(|user| take_all(user, PauseKind::User));
+        assert_eq!([guests.each_ref().map(Vec::len), users.each_ref().map(Vec::len)], [[8, 8, 0]; 2]);
+        drop(guests);
+        assert_eq!(take_all("cy", PauseKind::User).len(), 8);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use super::auth::rate_limit::RateLimiter;
 use super::auth::rejection::{Rejection, rejection_response};
 use super::auth::{body, cookie, device_token, rooms, sender, session};
 use super::connection_account::ConnectionAccount;
+use super::connection_pool::PauseKind;
 use super::counters::HttpCounters;
 use super::dav_projects::{DavHandler, DavProjects};
 use super::file_content;
@@ -47,6 +48,12 @@ use tracing::{Instrument, Level, Span};
 const PAGE_CHALLENGE: HeaderValue = HeaderValue::from_static("Session realm=\"Larder\"");
 /// The endpoint that takes credentials in its body.
 const LOGIN_PATH: &str = "/api/auth/login";
+
+/// Returns true if a response carries a file or an archive, and holds at most 3 MiB of memory.
+fn is_pausable_download(response: &Response) -> bool {
+    response.headers().contains_key(header::ACCEPT_RANGES)
+        && response.extensions().get::<larder_dav::LargeArchive>().is_none()
+}
 
 /// All services of the HTTP server.
 pub struct HttpService {
@@ -145,6 +152,7 @@ impl HttpService {
         connection: &Arc<ConnectionAccount>,
     ) -> Response {
         connection.access.begin_request(client.address);
+        connection.allow_pause(None);
         if archives::rewrite_request(&mut request, &self.rest) || file_content::rewrite_request(&mut request)
         {
             return file_content::adapt_response(self.dav(request, client, connection, None).await);
@@ -259,11 +267,21 @@ impl HttpService {
         match handler {
             Ok(DavHandler { mut service, user, account_check }) => {
                 connection.access.depend_on(account_check.clone());
+                // An upload of unknown length may come from a pipe, which can be silent for a long time.
+                let is_streamed_put = request.method() == Method::PUT
+                    && request.headers().contains_key(header::TRANSFER_ENCODING);
+                if is_streamed_put {
+                    connection.allow_pause(Some(PauseKind::User));
+                }
                 if let Some(files) = files {
                     service = self.dav.for_nextcloud(&service, &files.prefix);
                 }
                 let service = service.with_base_path(BasePath::from_request(request.extensions()));
-                service.handle_with_check(request, user, account_check).await.map(Body::new)
+                let response = service.handle_with_check(request, user, account_check).await.map(Body::new);
+                if is_pausable_download(&response) {
+                    connection.allow_pause(Some(PauseKind::User));
+                }
+                response
             }
             Err(error) => self.project_error_response(&error, address),
         }
@@ -452,12 +470,16 @@ impl HttpService {
             Err(_) => self.rate_limiter.count_anonymous(client),
         };
         let is_api = is_under(request.uri().path(), shares::API_PREFIX);
-        match rate_check {
+        let response = match rate_check {
             Err(rejection) if is_api => self.reject_call(&rejection, client.address),
             Err(rejection) => self.reject(&rejection, client.address),
             Ok(()) if is_api => self.shares.call_api(&self.rest, request, link, client, connection).await,
             Ok(()) => self.shares.response(request, link, client, connection).await,
+        };
+        if is_pausable_download(&response) {
+            connection.allow_pause(Some(PauseKind::Guest));
         }
+        response
     }
 
     /// Admits a file request and returns its caller, without the client description filled in. Waits if the

@@ -6,7 +6,7 @@
 //! on the message.
 
 use super::connection_account::ConnectionAccount;
-use super::connection_pool::ConnectionSlot;
+use super::connection_pool::{ConnectionSlot, Pause};
 use super::counters::HttpCounters;
 use super::framing::Framing;
 use crate::bandwidth::shaper::StreamShare;
@@ -24,6 +24,8 @@ use tokio::time::{Instant, Sleep};
 /// The minimum number of bytes that a peer must send per timeout period while it is in the middle of a
 /// message. A slower peer is treated as stalled.
 const MIN_PROGRESS_BYTES: usize = 1024;
+/// How long a paused transfer is kept open. See `docs/decisions/0707-paused-transfers.md`.
+const MAX_PAUSE: Duration = Duration::from_secs(3600);
 
 /// How long to keep draining a rejected message. Closing a socket with unread data resets the connection, and
 /// the peer may never see the response. See RFC 9112 § 9.6. Apache and nginx also use 30 s.
@@ -158,25 +160,35 @@ struct StallTimer {
     timer: Pin<Box<Sleep>>,
     timeout: Duration,
     running: bool,
+    /// Set once the timeout has been extended by [`MAX_PAUSE`].
+    pause: Option<Pause>,
 }
 
 impl StallTimer {
     fn new(timeout: Duration) -> Self {
-        Self { timer: Box::pin(tokio::time::sleep(timeout)), timeout, running: false }
+        Self { timer: Box::pin(tokio::time::sleep(timeout)), timeout, running: false, pause: None }
     }
 
     /// Stops the timer, because the peer has made progress or is not expected to.
     fn stop(&mut self) {
         self.running = false;
+        self.pause = None;
     }
 
-    /// Waits for the peer. Returns an error after the timeout.
-    fn poll<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
+    /// Waits for the peer. Returns an error after the timeout, unless `account` allows a pause.
+    fn poll<T>(&mut self, account: &ConnectionAccount, context: &mut Context<'_>) -> Poll<io::Result<T>> {
         if !self.running {
             self.running = true;
             self.timer.as_mut().reset(Instant::now() + self.timeout);
         }
         ready!(self.timer.as_mut().poll(context));
+        if self.pause.is_none()
+            && let Some(pause) = account.begin_pause()
+        {
+            self.pause = Some(pause);
+            self.timer.as_mut().reset(Instant::now() + MAX_PAUSE);
+            ready!(self.timer.as_mut().poll(context));
+        }
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 }
@@ -218,7 +230,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
         match polled {
             Poll::Ready(Ok(())) => {}
             Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-            Poll::Pending if inside_body => return this.read_stall.poll(context),
+            Poll::Pending if inside_body => return this.read_stall.poll(&this.account, context),
             Poll::Pending => {
                 this.read_stall.stop();
                 return Poll::Pending;
@@ -259,7 +271,7 @@ impl<S: AsyncWrite + Unpin> LimitedStream<S> {
     ) -> Poll<io::Result<usize>> {
         self.socket.writing.store(polled.is_pending(), Ordering::Relaxed);
         match polled {
-            Poll::Pending => self.write_stall.poll(context),
+            Poll::Pending => self.write_stall.poll(&self.account, context),
             Poll::Ready(Ok(bytes)) => {
                 self.write_stall.stop();
                 self.down.record_transferred(bytes);
@@ -277,7 +289,7 @@ impl<S: AsyncWrite + Unpin> LimitedStream<S> {
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
         if polled.is_pending() {
-            return self.write_stall.poll(context);
+            return self.write_stall.poll(&self.account, context);
         }
         self.write_stall.stop();
         polled

@@ -36,6 +36,13 @@ pub struct RequestedArchive {
     pub selection: Option<Arc<[DrivePath]>>,
 }
 
+/// A response extension for an archive that holds too much memory to be kept open during a long pause.
+#[derive(Clone, Copy, Debug)]
+pub struct LargeArchive;
+
+/// The size of a layout above which an archive is a [`LargeArchive`]. About 6,000 files.
+const LARGE_LAYOUT_BYTES: usize = 2 << 20;
+
 /// Returns true if a request asks for an archive.
 pub(crate) fn is_requested(call: &DavCall) -> bool {
     call.head.extensions.get::<RequestedArchive>().is_some()
@@ -82,6 +89,9 @@ pub(crate) async fn response(
     call.conditions.check_tag(&layout.etag)?;
     let size = layout.size_bytes();
     let mut response = Response::new(Body::empty());
+    if layout.memory_bytes > LARGE_LAYOUT_BYTES {
+        response.extensions_mut().insert(LargeArchive);
+    }
     let part = match requested_range(call, &layout.etag, size) {
         RequestedRange::Unsatisfiable => return Err(Failure::out_of_range(size)),
         RequestedRange::Parts(mut parts) if parts.len() == 1 => parts.pop(),

@@ -12,6 +12,8 @@ const STALL_TIMEOUT_SECS: u64 = 240;
 /// Seconds after which a client that reads one byte per second must have been disconnected. This is twice the
 /// server's timeout.
 const DRIP_SECS: u64 = 8;
+/// The number of downloads that one user may pause.
+const MAX_PAUSES_PER_USER: usize = 8;
 /// Larger than all buffers between the server and the client combined.
 const LARGE_FILE_BYTES: usize = 48 << 20;
 /// Path of a file of `LARGE_FILE_BYTES` bytes.
@@ -27,7 +29,9 @@ fn slow_clients_are_disconnected() {
         format!("GET {CANARY_PATH} HTTP/1.1\r\n{valid_headers}"),
         format!("PUT {CANARY_PATH} HTTP/1.1\r\n{valid_headers}Content-Length: 100\r\n\r\n"),
         format!("PUT {CANARY_PATH} HTTP/1.1\r\n{valid_headers}Content-Length: 100\r\n\r\nhalf"),
-        format!("PUT {CANARY_PATH} HTTP/1.1\r\n{valid_headers}Transfer-Encoding: chunked\r\n\r\n64\r\nhalf"),
+        format!(
+            "PROPPATCH {CANARY_PATH} HTTP/1.1\r\n{valid_headers}Transfer-Encoding: chunked\r\n\r\n64\r\nhalf"
+        ),
         format!("PROPFIND /dav/home/ HTTP/1.1\r\n{valid_headers}Content-Length: 100\r\n\r\n<propfind"),
         format!("PUT {CANARY_PATH} HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\n\r\nhalf"),
     ];
@@ -49,9 +53,14 @@ fn slow_clients_are_disconnected() {
         let request_start =
             format!("PUT {CANARY_PATH} HTTP/1.1\r\n{valid_headers}Content-Length: 1000\r\n\r\n");
         scope.spawn(move || assert_slow_sender_is_dropped(address, &request_start, &filler));
-        scope.spawn(move || assert_slow_reader_is_dropped(address, valid_headers));
+        let readers: Vec<_> = (0..=MAX_PAUSES_PER_USER)
+            .map(|_| scope.spawn(move || is_slow_reader_dropped(address, valid_headers)))
+            .collect();
         // Other clients are served in the meantime.
         assert_eq!(client.ok("GET", CANARY_PATH, &[], b"").text(), "kept as it was");
+        let dropped: usize =
+            readers.into_iter().map(|reader| usize::from(reader.join().expect("no panic"))).sum();
+        assert_eq!(dropped, 1);
     });
     // Use a new client, because the server has closed the other client's idle connection by now.
     target.server.client().ok("DELETE", LARGE_FILE, &[], b"");
@@ -82,9 +91,8 @@ fn assert_slow_sender_is_dropped(address: SocketAddr, request_start: &str, rest:
     assert!(reply.closed && !(200..300).contains(&reply.status()), "{reply:?}");
 }
 
-/// Reads one byte per second. That frees no buffer space, so the server must give up before the response is
-/// complete.
-fn assert_slow_reader_is_dropped(address: SocketAddr, valid_headers: &str) {
+/// Reads one byte per second. That frees no buffer space, so the server sees a paused download.
+fn is_slow_reader_dropped(address: SocketAddr, valid_headers: &str) -> bool {
     let mut stream = TcpStream::connect(address).expect("the server accepts");
     stream.set_read_timeout(Some(Duration::from_secs(STALL_TIMEOUT_SECS))).expect("timeout was set");
     let head = format!("GET {LARGE_FILE} HTTP/1.1\r\n{valid_headers}Connection: close\r\n\r\n");
@@ -97,5 +105,5 @@ fn assert_slow_reader_is_dropped(address: SocketAddr, valid_headers: &str) {
     let mut rest = Vec::new();
     // A reset arrives after the data that the kernel had already buffered.
     let _ = stream.read_to_end(&mut rest);
-    assert!(rest.len() < LARGE_FILE_BYTES, "the server waited for a slow reader");
+    rest.len() < LARGE_FILE_BYTES
 }
