@@ -199,7 +199,9 @@ impl TestEnv {
             command.env("LARDER_CONFIG", self.config_path());
         }
         command.envs(self.env_vars.iter().copied());
-        for variable in ["XDG_DATA_HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR", "NOTIFY_SOCKET"] {
+        for variable in
+            ["XDG_DATA_HOME", "XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR", "NOTIFY_SOCKET"]
+        {
             command.env_remove(variable);
         }
         command

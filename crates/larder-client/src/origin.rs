@@ -1,12 +1,13 @@
 //! Implements [`Origin`] over HTTP. Source: crates/larder-device-proto/PROTOCOL.md.
 
 use crate::chunk_connection::{ChunkConnections, ChunkFetch};
-use crate::connection::{ApiClient, CallOptions};
+use crate::connection::{ApiClient, ApiRequest, CallOptions};
 use crate::known_hosts::KnownHosts;
 use crate::notification_stream::NotificationStream;
 use crate::peers::{FocusedSync, PeerFetch, Peers};
+use crate::server::has_media_type;
 use bytes::Bytes;
-use http::Method;
+use http::{Method, header};
 use larder_core::{
     ChunkId, Cursor, DrivePath, Error, KeepHosted, Name, NodeId, NodeWithXattrs, OutboxEntry, Result, percent,
 };
@@ -119,6 +120,32 @@ impl HttpOrigin {
         let project: Value = self.connection.json(Method::GET, &path, Vec::new())?;
         let id = project["id"].as_str().filter(|id| !id.is_empty());
         id.map(str::to_owned).ok_or_else(|| self.invalid_response("a project without an id"))
+    }
+
+    /// Returns the server's 256-pixel thumbnail of the file at `path`, as a JPEG or PNG.
+    ///
+    /// # Errors
+    /// The errors common to all [`Origin`] calls. Also fails if there is no thumbnail, or if the file on the
+    /// server does not have the entity tag `etag`.
+    pub fn thumbnail(&self, path: &DrivePath, etag: &str) -> Result<Bytes> {
+        let mut encoded = Vec::new();
+        for name in path.names() {
+            encoded.push(b'/');
+            percent::encode(name.as_bytes(), &mut encoded);
+        }
+        let url =
+            format!("/api/projects/{}/files{}?thumb=256", self.project, String::from_utf8_lossy(&encoded));
+        let etag = format!("\"{etag}\"");
+        let headers = [(header::IF_MATCH, etag.as_str())];
+        let options = CallOptions { is_background: true, deadline: self.deadline, ..CallOptions::default() };
+        let client = &self.connection;
+        client.block_on(async {
+            let request = ApiRequest { path: &url, headers: &headers, options, ..ApiRequest::default() };
+            let head = client.send_raw(request).await?;
+            let is_png = has_media_type(head.response.headers(), "image/png");
+            let media_type = if is_png { "image/png" } else { "image/jpeg" };
+            client.collect(client.expect_type(head, media_type, options).await?).await
+        })
     }
 
     pub(crate) fn connection(&self) -> &ApiClient {

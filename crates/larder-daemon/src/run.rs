@@ -16,6 +16,7 @@ use crate::drive::mounts::{Mounts, create_mount_point, remount_dead_mounts, warn
 use crate::drive::open_drive::OpenDrive;
 use crate::metrics::Metrics;
 use crate::notify::{self, Notifier};
+use crate::remote::desktop_thumbnails::DesktopThumbnails;
 use larder_core::{Error, ErrorKind, Result};
 use larder_drive::{Stoppable, Worker};
 use larder_server::listener::HttpListener;
@@ -131,7 +132,9 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
     }
     back_up_certificate(&opened).await?;
     let tls = tls.map(Arc::new);
-    let mounts = Mounts::new(rest::handle_mount_request);
+    let thumbnails =
+        opened.remote_session().map(|session| DesktopThumbnails::new(&opened.drive, session.http()));
+    let mounts = Mounts::new(rest::handle_mount_request, thumbnails);
     let requests = mounts.request_metrics().clone();
     let metrics = Metrics { opened: opened.clone(), mounts: requests, http: None, tls: tls.clone() };
     let notifier = plan.http.as_ref().and_then(|http| http.notify.clone()).map(Notifier::new);

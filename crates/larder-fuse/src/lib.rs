@@ -83,6 +83,12 @@ pub const COMMAND_XATTR: &str = "user.larder.command";
 /// that the command finds in the history.
 pub type FolderCommand = fn(&Drive, NodeId, &[u8], &dyn Fn(&Node) -> bool) -> Vec<u8>;
 
+/// Supplies thumbnails for files that a desktop's thumbnailer may not download.
+pub trait ThumbnailProvider: std::fmt::Debug + Send + Sync {
+    /// Called before a thumbnailer of the mounting user learns that it may not read `file`. May block.
+    fn provide(&self, file: NodeId);
+}
+
 /// The mount options.
 #[derive(Clone, Debug)]
 pub struct FuseOptions {
@@ -120,6 +126,8 @@ pub struct FuseOptions {
     pub supervised: bool,
     /// The handler for user commands sent through [`COMMAND_XATTR`].
     pub command: Option<FolderCommand>,
+    /// Supplies thumbnails for files that are not on this device.
+    pub thumbnails: Option<Arc<dyn ThumbnailProvider>>,
     /// Number of threads that read kernel requests. At least 1.
     pub threads: usize,
     /// Request metrics, which several mounts may share.
@@ -153,6 +161,7 @@ impl Default for FuseOptions {
             sync: false,
             supervised: false,
             command: None,
+            thumbnails: None,
             threads: DEFAULT_THREADS,
             requests: Arc::default(),
         }

@@ -16,7 +16,7 @@ use crate::view::View;
 use bytes::Bytes;
 use fuser::{Errno, INodeNo, Request};
 use larder_core::Error;
-use larder_drive::fetch::ReadContext;
+use larder_drive::fetch::{ProcessLookup, ReadContext};
 use larder_drive::{Actor, Clock, FileOffset, Inode, Mount, StartedRead};
 use std::any::Any;
 use std::ffi::OsStr;
@@ -286,6 +286,7 @@ impl Dispatcher {
     ) {
         let ReadRequest { at: FileOffset { handle, offset }, len } = request;
         let context = op.context();
+        let reply = self.with_thumbnail(&op, reply);
         match op.begin(|| {
             self.view.mount.start_read(handle, offset, len, context).map_err(errno::from_read_error)
         }) {
@@ -303,6 +304,33 @@ impl Dispatcher {
             Err(failure) => reply(op.run(|| Err(failure))),
         }
         self.finish();
+    }
+
+    /// Delays the rejection of a thumbnailer's read until the thumbnail has been provided in another way. The
+    /// file manager checks its cache again as soon as the thumbnailer exits.
+    fn with_thumbnail<F: FnOnce(Result<Vec<Bytes>, Errno>) + Send + 'static>(
+        &self,
+        op: &Operation,
+        reply: F,
+    ) -> impl FnOnce(Result<Vec<Bytes>, Errno>) + Send + use<F> {
+        let Operation { ino, user, pid, .. } = *op;
+        let view = Arc::downgrade(&self.view);
+        move |result: Result<Vec<Bytes>, Errno>| {
+            if result.as_ref().is_err_and(|errno| *errno == Errno::EACCES)
+                && user == rustix::process::geteuid().as_raw()
+                && PROCFS.process(pid).is_some_and(|process| process.is_thumbnailer())
+                && let Some(view) = view.upgrade()
+                && let Some(thumbnails) = view.thumbnails.clone()
+                && let Ok(file) = view.node_id(ino)
+            {
+                view.content_pool.run(Box::new(move || {
+                    thumbnails.provide(file);
+                    reply(result);
+                }));
+            } else {
+                reply(result);
+            }
+        }
     }
 
     /// Runs a write request on this thread, unless it may have to wait for a fetch.

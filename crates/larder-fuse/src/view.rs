@@ -10,7 +10,7 @@ use crate::running_executables::RunningExecutables;
 use crate::stat::to_file_attr;
 use crate::threads::blocking_pool::{self, BlockingPool};
 use crate::unlinked_inodes::UnlinkedInodes;
-use crate::{FolderCommand, FuseOptions};
+use crate::{FolderCommand, FuseOptions, ThumbnailProvider};
 use fuser::{FileAttr, INodeNo};
 use larder_core::{Error, ErrorKind, Node, NodeId};
 use larder_drive::{Drive, Inode, InodeTarget, Mount, privileges};
@@ -47,6 +47,7 @@ pub(crate) struct View {
     pub(crate) allows_idmap: bool,
     /// The handler for user commands.
     pub(crate) command: Option<FolderCommand>,
+    pub(crate) thumbnails: Option<Arc<dyn ThumbnailProvider>>,
     /// Commands whose responses have not been read yet, keyed by uid and thread.
     pub(crate) commands: Mutex<BTreeMap<(u32, u32), SentCommand>>,
     /// True once a file with set-id bits or capabilities was found. Until then, writes need not check for
@@ -77,6 +78,7 @@ impl View {
             owners: Owners::from_options(options),
             allows_idmap: options.allow_idmap,
             command: options.command,
+            thumbnails: options.thumbnails.clone(),
             commands: Mutex::default(),
             has_privileges: AtomicBool::new(false),
         }

@@ -39,6 +39,7 @@
 mod cache;
 mod cpus;
 mod decoder;
+pub mod desktop;
 mod process;
 mod render;
 mod sandbox;

@@ -114,3 +114,36 @@ fn xattrs_show_whether_and_why_a_file_is_pinned() {
     assert!(support::eventually(is_fetched), "{:?}", causes(&world, "kept"));
     world.shut_down(device);
 }
+
+#[test]
+fn file_managers_get_thumbnails_without_a_download() {
+    if let Some(reason) = support::missing_requirement(true, &["gio", "gdk-pixbuf-thumbnailer", "ffmpeg"]) {
+        return support::skip(&reason);
+    }
+    let Some(world) = RemoteWorld::new() else { return };
+    let scratch = world.device.path("photo.png");
+    let noise = "color=size=1600x1200,noise=alls=100";
+    run(Command::new("ffmpeg").args(["-f", "lavfi", "-i", noise, "-frames", "1"]).arg(&scratch), 60).ok();
+    let name = "Köln (1); a&b+c=50%,#'[x]~!$@:*.png";
+    world.put(&larder_core::percent::encoded(name), &fs::read(&scratch).expect("the photo is read"));
+    let device = world.mount();
+    let before = world.proxy.bytes_to_devices();
+    run(Command::new("gdk-pixbuf-thumbnailer").arg(world.file(name)).arg(&scratch), 60);
+
+    let cache = world.device.path("home/.cache");
+    let mut gio = Command::new("gio");
+    gio.args(["info", "-a", "thumbnail::*"]).arg(world.file(name)).env("XDG_CACHE_HOME", &cache);
+    let info = run(&mut gio, 60).ok();
+    assert!(info.stdout.contains("thumbnail::is-valid: TRUE"), "{info}");
+    assert!(world.proxy.bytes_to_devices() - before < 128 << 10);
+    assert_eq!(causes(&world, name).len(), 0);
+
+    // GNOME records the thumbnailer's failure, and would never try again.
+    let failures = cache.join("thumbnails/fail/gnome-thumbnail-factory");
+    let record = failures.join(&support::remote::names(&cache.join("thumbnails/large"))[0]);
+    fs::create_dir_all(failures).expect("the folder is created");
+    fs::write(&record, "").expect("the record is written");
+    run(Command::new("gdk-pixbuf-thumbnailer").arg(world.file(name)).arg(&scratch), 60);
+    assert!(support::eventually(|| !record.exists()));
+    world.shut_down(device);
+}

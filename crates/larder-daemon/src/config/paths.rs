@@ -31,6 +31,11 @@ pub fn user_data() -> Option<PathBuf> {
     user_directory("XDG_DATA_HOME", ".local/share")
 }
 
+/// Returns the thumbnail cache of the user's desktop.
+pub fn desktop_thumbnails() -> Option<PathBuf> {
+    Some(user_directory("XDG_CACHE_HOME", ".cache")?.join("thumbnails"))
+}
+
 /// Data directory of the system service. Source: systemd/larder.service.
 pub const SERVICE_DATA: &str = "/var/lib/larder";
 

@@ -5,6 +5,7 @@
 //! responsive.
 
 use super::mount_table;
+use crate::remote::desktop_thumbnails::DesktopThumbnails;
 use crate::remote::project_url::ProjectUrl;
 use larder_core::{Error, Result};
 use larder_drive::Drive;
@@ -65,6 +66,8 @@ pub struct Mounts {
     request_metrics: Arc<RequestMetrics>,
     /// Handles commands that users send through a mount.
     command_handler: Option<FolderCommand>,
+    /// `None` on a server.
+    thumbnails: Option<DesktopThumbnails>,
 }
 
 #[derive(Default)]
@@ -96,8 +99,8 @@ impl Drop for UnmountGuard<'_> {
 
 impl Mounts {
     /// Creates an empty set of mounts. `command_handler` handles the commands that users send through them.
-    pub fn new(command_handler: FolderCommand) -> Self {
-        Self { command_handler: Some(command_handler), ..Self::default() }
+    pub fn new(command_handler: FolderCommand, thumbnails: Option<DesktopThumbnails>) -> Self {
+        Self { command_handler: Some(command_handler), thumbnails, ..Self::default() }
     }
 
     /// Returns the request counters, accumulated over all current and past mounts.
@@ -121,14 +124,15 @@ impl Mounts {
         if let Some(existing_mount_point) = self.first_mount_point(&mut state)? {
             return larder_fuse::bind_mount(&existing_mount_point, dir, &options);
         }
-        state.mount = Some(larder_fuse::spawn(drive, dir, &self.with_hooks(options))?);
+        state.mount = Some(larder_fuse::spawn(drive, dir, &self.with_hooks(dir, options))?);
         Ok(())
     }
 
-    fn with_hooks(&self, options: larder_fuse::FuseOptions) -> larder_fuse::FuseOptions {
+    fn with_hooks(&self, dir: &Path, options: larder_fuse::FuseOptions) -> larder_fuse::FuseOptions {
         larder_fuse::FuseOptions {
             requests: self.request_metrics.clone(),
             command: self.command_handler,
+            thumbnails: self.thumbnails.as_ref().map(|thumbnails| thumbnails.at(dir)),
             ..options
         }
     }
@@ -178,7 +182,8 @@ impl Mounts {
                     .with_hint(format!("run `larder umount {}` first", existing_mount_point.display()))
             });
         }
-        state.mount = Some(larder_fuse::serve_passed(drive, passed, dir, &self.with_hooks(options))?);
+        let options = self.with_hooks(&dir, options);
+        state.mount = Some(larder_fuse::serve_passed(drive, passed, dir, &options)?);
         Ok(())
     }
 

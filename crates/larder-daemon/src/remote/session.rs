@@ -274,7 +274,7 @@ impl RemoteSession {
 
     /// Returns the underlying HTTP client, whose calls are not counted in the metrics. Used for status
     /// reports.
-    pub fn http(&self) -> &HttpOrigin {
+    pub fn http(&self) -> &Arc<HttpOrigin> {
         &self.http
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 /// Programs that read whole trees and for which nothing should be fetched: builders of file name databases,
 /// desktop search indexers and thumbnailers.
-pub const INDEXERS: [&str; 24] = [
+pub const INDEXERS: [&str; 25] = [
     "updatedb",
     "updatedb.mlocate",
     "updatedb.plocate",
@@ -27,6 +27,7 @@ pub const INDEXERS: [&str; 24] = [
     "evince-thumbnailer",
     "papers-thumbnailer",
     "glycin-thumbnailer",
+    "heif-thumbnailer",
     "gnome-thumbnail-font",
     "tumblerd",
     "thumbnail.so",
@@ -47,6 +48,12 @@ pub struct ReadingProcess {
 }
 
 impl ReadingProcess {
+    /// Returns true if the process is one of the thumbnailers among the [`INDEXERS`].
+    pub fn is_thumbnailer(&self) -> bool {
+        let names = INDEXERS.into_iter().filter(|name| name.contains("thumbnail") || *name == "tumblerd");
+        self.is_one_of(&names.map(str::to_owned).collect::<Vec<_>>())
+    }
+
     /// Returns true if the process's name, which may be truncated, or the name of its executable is one of
     /// `names`.
     pub(super) fn is_one_of(&self, names: &[String]) -> bool {
