@@ -99,8 +99,15 @@ pub struct TestEnv {
 impl TestEnv {
     /// Creates a test environment in the system's temporary directory.
     pub fn new() -> TestEnv {
-        let folder =
-            tempfile::Builder::new().prefix("larder-test-").tempdir().expect("the folder is created");
+        Self::in_folder(&std::env::temp_dir())
+    }
+
+    /// Like [`TestEnv::new`], with the temporary folder below `parent`.
+    pub fn in_folder(parent: &Path) -> TestEnv {
+        let folder = tempfile::Builder::new()
+            .prefix("larder-test-")
+            .tempdir_in(parent)
+            .expect("the folder is created");
         std::fs::create_dir(folder.path().join("home")).expect("the home directory is created");
         TestEnv {
             folder: folder.path().to_path_buf(),

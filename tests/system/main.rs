@@ -43,6 +43,7 @@ mod people {
     mod owner;
     mod revoked;
     mod roles;
+    mod saving;
     mod sending;
     mod sessions;
     pub mod team;
