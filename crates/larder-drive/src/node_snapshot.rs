@@ -35,14 +35,22 @@ impl<'a> NodeSnapshot<'a> {
     /// # Errors
     /// `Conflict` if anything has changed since it was read; `Locked`; errors of the catalog.
     pub fn remove(&self, actor: &Actor) -> Result<()> {
+        self.remove_with(actor, Vec::new())
+    }
+
+    /// Like [`NodeSnapshot::remove`], and applies `ops` in the same commit.
+    pub fn remove_with(&self, actor: &Actor, mut ops: Vec<Op>) -> Result<()> {
         let Node { id, version, .. } = self.node;
         let (parent, name) = self.location.clone();
+        // The commit checks again. Checking here first catches up with the change feed without blocking
+        // others.
         if self.drive.change_tokens(&[id])? != self.change_tokens {
             return Err(Error::conflict(format!("{name} changed while it was being copied")));
         }
         let expect = vec![Expect::Name(parent, name.clone(), Some(id)), Expect::Version(id, version)];
-        let op = Op::Unlink { parent, name, mode: Unlink::Tree };
-        self.drive.commit(actor, expect, vec![op], Durability::Power).map(drop)
+        ops.push(Op::Unlink { parent, name, mode: Unlink::Tree });
+        let commits = self.drive.commits().if_unchanged(id, self.change_tokens.clone());
+        commits.commit(actor, expect, ops, Durability::Power).map(drop)
     }
 }
 
@@ -74,6 +82,11 @@ mod tests {
         let before = snapshot();
         make(inner.id);
         assert_eq!(before.remove(&actor).expect_err("it has changed").kind(), ErrorKind::Conflict);
+        // A change that arrives just before the commit is caught by the commit itself.
+        let unlink = Op::Unlink { parent: NodeId::ROOT, name: name.clone(), mode: Unlink::Tree };
+        let commits = drive.commits().if_unchanged(top.id, before.change_tokens.clone());
+        let late = commits.commit(&actor, Vec::new(), vec![unlink], Durability::Power).map(drop);
+        assert_eq!(late.expect_err("it has changed").kind(), ErrorKind::Conflict);
         assert!(before.still_exists());
         snapshot().remove(&actor).expect("nothing has changed since");
         assert!(!before.still_exists());

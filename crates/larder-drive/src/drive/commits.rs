@@ -11,7 +11,7 @@ use crate::{
     Actor, Clock, CommitEvent, DriveDeps, Frontend, HostedContents, KeyedLock, KeyedLocks, Locks, Quota,
     SnapshotPin, Subscribers,
 };
-use larder_core::{ErrorKind, Node, NodeId, OpId, Result, Timestamp};
+use larder_core::{Error, ErrorKind, Node, NodeId, OpId, Result, Timestamp};
 use larder_store::{Catalog, CatalogChange, ChunkStore, Commit, Committed, Durability, Expect, Op};
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
@@ -35,6 +35,8 @@ pub struct Commits {
     horizon: Horizon,
     /// Hidden folders left behind by failed copies and restores whose rollback also failed.
     pending_rollbacks: Arc<Mutex<Vec<NodeId>>>,
+    /// A folder and the change token that it must still have. See [`Commits::if_unchanged`].
+    expected_token: Option<(NodeId, Vec<u64>)>,
 }
 
 /// The components that take part in every commit.
@@ -64,6 +66,7 @@ impl Commits {
             loss_observer: Arc::default(),
             horizon: Horizon::default(),
             pending_rollbacks: Arc::default(),
+            expected_token: None,
         }
     }
 
@@ -72,11 +75,18 @@ impl Commits {
         Self { locks: self.locks.for_view(catalog.clone()), catalog, ..self.clone() }
     }
 
-    /// Returns the commit path of a view of the past, whose catalog rejects every commit. The view has its own
-    /// `locks`, and its subscribers hear nothing about the present.
+    /// Returns the commit path of a view of the past, whose catalog rejects every commit. The view has its
+    /// own `locks`, and its subscribers hear nothing about the present.
     pub(super) fn for_past(&self, catalog: Arc<dyn Catalog>, locks: Locks) -> Self {
         let subscribers = Subscribers::default();
         Self { catalog, locks, subscribers, pending_rollbacks: Arc::default(), ..self.clone() }
+    }
+
+    /// Returns a clone whose commits fail with `Conflict` unless `folder` still has this change token. The
+    /// check is atomic only for a commit that removes a folder recursively, because such a commit runs
+    /// exclusively.
+    pub(crate) fn if_unchanged(&self, folder: NodeId, token: Vec<u64>) -> Self {
+        Self { expected_token: Some((folder, token)), ..self.clone() }
     }
 
     pub(super) fn locks(&self) -> &Locks {
@@ -91,8 +101,8 @@ impl Commits {
         &self.subscribers
     }
 
-    /// Calls `observer` after each commit that changes the tree, except for restores and undos. Only the first
-    /// call takes effect.
+    /// Calls `observer` after each commit that changes the tree, except for restores and undos. Only the
+    /// first call takes effect.
     pub fn observe_losses(&self, observer: LossObserver) {
         let _ = self.loss_observer.set(observer);
     }
@@ -115,8 +125,8 @@ impl Commits {
         self.locks.check_early(actor, ops)
     }
 
-    /// Returns true if only the device that published `state` could supply its content. Such a device keeps no
-    /// earlier versions.
+    /// Returns true if only the device that published `state` could supply its content. Such a device keeps
+    /// no earlier versions.
     pub(crate) fn needs_host(&self, state: &Node) -> Result<bool> {
         match (state.manifest_root(), self.hosted.record(state)?) {
             (Some(root), Some(_)) => self.hosted.needs_host(root),
@@ -205,6 +215,11 @@ impl Commits {
         // The permit blocks lock requests until the commit is applied. It is released before the commit
         // becomes durable.
         let permit = self.locks.permit(actor, &ops)?;
+        if let Some((folder, token)) = &self.expected_token
+            && self.catalog.change_tokens(&[*folder], self.now())? != *token
+        {
+            return Err(Error::conflict("the folder changed while it was being copied"));
+        }
         expect.extend(permit.precondition(actor));
         let (guard, ops) = self.privileges.filter_ops(actor, restored, ops)?;
         let _pending = (actor.frontend != Frontend::Mount).then(|| self.subscribers.pending_notification());

@@ -32,7 +32,7 @@ pub struct Copier<'a> {
     /// Optional permission check that runs before each commit.
     permission_check: Option<&'a dyn Fn() -> Result<()>>,
     /// A large copy that has been built but not yet published.
-    unfinished: Option<CopyJob<'a>>,
+    unfinished: Option<(CopyRequest, CopyJob<'a>)>,
 }
 
 /// The source, destination and depth of a copy.
@@ -40,7 +40,6 @@ type CopyRequest = (NodeId, Location, CopyDepth);
 
 /// A copy in progress.
 struct CopyJob<'a> {
-    request: CopyRequest,
     draft: DraftFolder<'a>,
     /// The default ACL of the destination folder.
     default_acl: Option<Vec<u8>>,
@@ -63,6 +62,24 @@ impl Drive {
     pub fn copier_from<'a>(&'a self, from: &'a Drive, actor: &'a Actor) -> Copier<'a> {
         let cross_project = (!self.is_same_project(from)).then(|| (from, self.chunks()));
         Copier { source_tree: from.tree(), cross_project, ..Copier::new(self.tree(), self.commits(), actor) }
+    }
+
+    /// Durably copies the contents of `folder` in `from` into the root of this drive. The copy is not atomic,
+    /// so the project must be new and still hidden.
+    ///
+    /// # Errors
+    /// `Unsupported` for device-hosted content, because its device serves only the original project; store
+    /// errors.
+    pub fn fill_from(&self, actor: &Actor, from: &Drive, folder: NodeId) -> Result<()> {
+        let _pin = from.commits().pin_snapshot();
+        let copier = self.copier_from(from, actor);
+        let mut copy = copier.new_job(NodeId::ROOT, None);
+        copier.add_members(&mut copy, folder, |node| match from.hosted().record(node)? {
+            Some(_) => Err(Error::unsupported("the folder contains files that a device has published")),
+            None => Ok(()),
+        })?;
+        copy.commit_batch()?;
+        self.commits().wait_durable()
     }
 
     /// Runs [`Copier::copy`] once, without retrying.
@@ -165,11 +182,12 @@ impl<'a> Copier<'a> {
         expect.push(Expect::Name(to.0, to.1.clone(), replaced.map(|node| node.id)));
         let request = (source.id, to.clone(), depth);
         // Drop an unfinished copy from a different request first, or the new copy could block on its lock.
-        let unfinished = self.unfinished.take().filter(|copy| copy.request == request);
-        let mut copy = unfinished.map_or_else(|| self.build(&source, request), Ok)?;
+        let unfinished = self.unfinished.take().filter(|(earlier, _)| *earlier == request);
+        let mut copy =
+            unfinished.map_or_else(|| self.build(&source, to.clone(), depth), |(_, copy)| Ok(copy))?;
         self.check_permission()?;
         if let Err(error) = copy.draft.publish(to, ops, expect) {
-            self.unfinished = Some(copy).filter(|copy| copy.draft.is_hidden());
+            self.unfinished = copy.draft.is_hidden().then_some((request, copy));
             return Err(error);
         }
         self.tree.node(copy.draft.root())
@@ -190,22 +208,36 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    fn build(&self, source: &Node, request: CopyRequest) -> Result<CopyJob<'a>> {
+    fn build(&self, source: &Node, to: Location, depth: CopyDepth) -> Result<CopyJob<'a>> {
         let root = self.tree.catalog().new_id()?;
-        let to = request.1.clone();
-        let depth = request.2;
-        let default_acl = acl::default_acl(&**self.tree.catalog(), to.0)?;
+        let mut copy = self.new_job(root, acl::default_acl(&**self.tree.catalog(), to.0)?);
+        self.add_node(&mut copy, source, root, to)?;
+        if depth == CopyDepth::Infinity && source.is_folder() {
+            self.add_members(&mut copy, source.id, |_| Ok(()))?;
+        }
+        copy.record_possession()?;
+        Ok(copy)
+    }
+
+    fn new_job(&self, root: NodeId, default_acl: Option<Vec<u8>>) -> CopyJob<'a> {
         let draft = DraftFolder::new(self.commits, self.actor, root);
         let shared_chunks =
             self.cross_project.map(|(source_folder, chunks)| SharedChunks::new(source_folder, chunks));
-        let mut copy =
-            CopyJob { request, draft, default_acl, ids_without_xattrs: 0..0, shared_chunks, lock: None };
-        self.add_node(&mut copy, source, root, to)?;
-        let is_deep = depth == CopyDepth::Infinity && source.is_folder();
-        let mut folders = Vec::from_iter(is_deep.then_some((source.id, root)));
+        CopyJob { draft, default_acl, ids_without_xattrs: 0..0, shared_chunks, lock: None }
+    }
+
+    /// Copies everything below the folder `source`, and stops if `check` rejects a node.
+    fn add_members(
+        &self,
+        copy: &mut CopyJob<'a>,
+        source: NodeId,
+        check: impl Fn(&Node) -> Result<()>,
+    ) -> Result<()> {
+        let mut folders = vec![(source, copy.draft.root())];
         while let Some((source_folder, to)) = folders.pop() {
             for entry in self.source_tree.entries(source_folder) {
                 let entry = entry?;
+                check(&entry.node)?;
                 if copy.draft.is_full() {
                     if copy.lock.is_none() {
                         copy.lock = Some(self.commits.lock_copies(self.actor)?);
@@ -214,12 +246,11 @@ impl<'a> Copier<'a> {
                     copy.commit_batch()?;
                 }
                 let id = self.tree.catalog().new_id()?;
-                self.add_node(&mut copy, &entry.node, id, (to, entry.name))?;
+                self.add_node(copy, &entry.node, id, (to, entry.name))?;
                 folders.extend(entry.node.is_folder().then_some((entry.node.id, id)));
             }
         }
-        copy.record_possession()?;
-        Ok(copy)
+        Ok(())
     }
 
     /// Adds the operations that copy one node, without its members, as node `id`.

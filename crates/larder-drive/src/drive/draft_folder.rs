@@ -57,6 +57,10 @@ impl<'a> DraftFolder<'a> {
         match self.ops.first_mut() {
             None => return Ok(()),
             Some(_) if self.is_hidden => {}
+            // A root folder cannot be a draft. The caller hides the whole project instead.
+            Some(_) if self.root == NodeId::ROOT => {
+                return self.commits.commit_copies(self.actor, std::mem::take(&mut self.ops)).map(drop);
+            }
             Some(Op::Create { node, .. }) => node.draft = true,
             Some(_) => self.ops.push(Op::Conceal { node: self.root }),
         }
