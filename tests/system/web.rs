@@ -125,6 +125,11 @@ fn people_share_files_in_a_browser() {
 }
 
 #[test]
+fn people_manage_projects_in_a_browser() {
+    check("projects");
+}
+
+#[test]
 fn people_meet_in_rooms_in_a_browser() {
     check("rooms");
 }

@@ -17,7 +17,8 @@ pub struct Project {
     #[serde(default, deserialize_with = "words::known_role")]
     #[schema(schema_with = words::role_or_null)]
     pub role: Option<Role>,
-    /// The user whose quota the project's files also count against. Null for `home`.
+    /// The user whose quota the project's files also count against. Null for `home`, and for projects
+    /// that were split from it.
     pub payer: Option<String>,
     /// The maximum total size of the project's files in bytes, or null if unlimited.
     pub quota: Option<u64>,
@@ -34,6 +35,9 @@ pub struct Project {
     pub member_peers: bool,
     /// The number of members.
     pub members: u64,
+    /// True for the project that was created with a user's account, as long as it has no other members.
+    #[serde(default)]
+    pub private: bool,
     /// When a deleted project will be purged. Null if the project has not been deleted.
     #[schema(format = DateTime)]
     pub purged_at: Option<String>,
@@ -52,6 +56,16 @@ pub struct NewProject {
     pub quota: Option<u64>,
     /// How many days of history to keep.
     pub history_days: Option<u32>,
+}
+
+/// A request to turn a folder into a project.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ProjectSplit {
+    /// The path of the folder.
+    pub path: String,
+    /// The name of the new project, at most 100 bytes. Defaults to the name of the folder.
+    pub name: Option<String>,
 }
 
 /// A request to update a project. Omitted fields are left unchanged.
@@ -91,6 +105,10 @@ pub struct DeletedProject {
 pub struct Member {
     /// The user name.
     pub user: String,
+    /// The name that other people see. It is the user name unless another one was chosen.
+    #[serde(default)]
+    #[schema(required)]
+    pub display_name: String,
     #[serde(deserialize_with = "words::known")]
     #[schema(schema_with = words::role)]
     pub role: Role,
@@ -186,12 +204,14 @@ pub struct Invitation {
     pub expires: String,
 }
 
-/// The credentials for a new account. A user who is already logged in omits both fields.
+/// The credentials for a new account. A user who is already logged in omits all fields.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewAccount {
     /// The user name: letters, digits and `. _ - @`, at most 64 bytes.
     pub name: Option<String>,
+    /// The name that other people see, at most 64 characters.
+    pub display_name: Option<String>,
     /// The password, 8 to 1,024 bytes.
     pub password: Option<String>,
 }

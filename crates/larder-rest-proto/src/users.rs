@@ -38,6 +38,10 @@ pub enum AccountState {
 pub struct User {
     /// The user name, which never changes.
     pub name: String,
+    /// The name that other people see. It is the user name unless another one was chosen.
+    #[serde(default)]
+    #[schema(required)]
+    pub display_name: String,
     #[serde(deserialize_with = "words::known")]
     #[schema(schema_with = words::server_role)]
     pub server_role: ServerRole,
@@ -74,6 +78,9 @@ pub struct User {
 pub struct NewUser {
     /// The user name: letters, digits and `. _ - @`, at most 64 bytes.
     pub name: String,
+    /// The name that other people see, at most 64 characters.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub display_name: Option<String>,
     /// The password, 8 to 1,024 bytes. If omitted, the server generates a password and returns it.
     pub password: Option<String>,
     #[schema(schema_with = words::server_role_or_null)]
@@ -101,6 +108,9 @@ pub struct AddedUser {
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UserChange {
+    /// The name that other people see, at most 64 characters. An empty name removes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub display_name: Option<String>,
     #[schema(schema_with = words::server_role_or_null)]
     pub server_role: Option<ServerRole>,
     /// The email address. Null removes it.

@@ -143,7 +143,7 @@ impl AuditLog {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn login_addresses(&self, user: &str) -> Result<Vec<IpAddr>> {
-        let range = RecordRange::StartsWith(AuditEntry::actor_prefix(user));
+        let range = RecordRange::StartsWith(AuditEntry::actor_prefix(&self.records.user_name(user)?));
         let page: RecordPage<AuditEntry> =
             self.records.list(Some(AuditEntry::BY_ACTOR), range, None, MAX_RECORDS_PER_PAGE)?;
         Ok(page.items.iter().filter_map(login_address).collect())

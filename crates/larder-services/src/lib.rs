@@ -51,6 +51,7 @@ mod records;
 mod schedules;
 mod secrets_key;
 mod shares;
+mod split;
 mod sweeps;
 mod tokens;
 mod transfers;
@@ -70,8 +71,8 @@ pub use idempotency::{
 };
 pub use invites::{AcceptedInvite, Invites, SignUp};
 pub use larder_rest_proto::{
-    AccountState, NewInvite, NewMember, NewProject, NewShare, NewUser, ProjectChange, Resolution, RunOutcome,
-    Scopes, ServerRole, ServerTask, ShareKind, ShareUpdate, TokenKind, UserChange,
+    AccountState, NewInvite, NewMember, NewProject, NewShare, NewUser, ProjectChange, ProjectSplit,
+    Resolution, RunOutcome, Scopes, ServerRole, ServerTask, ShareKind, ShareUpdate, TokenKind, UserChange,
 };
 pub use logins::{
     LoginLink, Logins, MAX_PREFERENCES_BYTES, NewPasskey, SessionInfo, TotpSecret, VerifiedIdentity,
@@ -99,7 +100,7 @@ pub use uploads::{
 
 use jiff::tz::TimeZone;
 use larder_core::{DAY_NS, Error, ErrorKind, ProjectNumber, Result};
-use larder_drive::{Clock, Drive, retry_on_conflict};
+use larder_drive::{Clock, Drive, KeyedLocks, retry_on_conflict};
 use larder_store::ProjectStore;
 use secrets_key::SecretsKey;
 use std::sync::Arc;
@@ -181,7 +182,7 @@ impl SharedDeps {
 }
 
 /// The container for all services of a server. It also implements the operations that span several services:
-/// sweeps (periodic cleanup) and user removal.
+/// sweeps (periodic cleanup), user removal and project splits.
 pub struct Services {
     records: Records,
     store: Arc<dyn ProjectStore>,
@@ -207,11 +208,13 @@ pub struct Services {
     accounts: Arc<Accounts>,
     invites: Arc<Invites>,
     logins: Arc<Logins>,
+    /// Held for a project while one of its folders is being turned into a project.
+    split_locks: KeyedLocks,
 }
 
 impl Services {
-    /// Builds the services, and completes any interrupted user removals. The server should then call
-    /// [`Services::sweep`] periodically.
+    /// Builds the services, and completes any interrupted user removals and project splits. The server should
+    /// then call [`Services::sweep`] periodically.
     ///
     /// # Errors
     /// `Unsupported` for records in an old format; `Corrupt` for damaged data; store errors.
@@ -227,9 +230,9 @@ impl Services {
         let schedules = Schedules::new(&deps, &tokens, settings.admin_only_schedules);
         let members = Members::new(&deps, &tokens, &shares, &uploads);
         let projects = Projects::new(&deps, &members);
-        let accounts = Accounts::new(&deps, &tokens, &members);
-        let invites = Invites::new(&deps, &members, &accounts);
-        let logins = Logins::new(&deps, &accounts);
+        let accounts = Accounts::new(&deps, &tokens, &members, &projects);
+        let invites = Invites::new(&deps, &members, &accounts, &projects);
+        let logins = Logins::new(&deps, &accounts, &projects);
         let SharedDeps { records, home, secrets_key, callers, hosts, drives, access, .. } = deps;
         let ServicesSettings { public_url, oidc_provider_name, .. } = settings;
         let services = Arc::new(Self {
@@ -255,12 +258,16 @@ impl Services {
             accounts,
             invites,
             logins,
+            split_locks: KeyedLocks::default(),
         });
         services.drives.reload_settings(ProjectNumber::HOME)?;
         services.hosts.attach_drive(ProjectNumber::HOME, &services.home)?;
         if let Err(error) = services.finish_user_removals() {
             // The next sweep will retry. A damaged project must not prevent the server from starting.
             tracing::warn!(%error, "cannot finish removing a user");
+        }
+        if let Err(error) = services.settle_splits() {
+            tracing::warn!(%error, "cannot finish turning a folder into a project");
         }
         Ok(services)
     }

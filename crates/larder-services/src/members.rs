@@ -107,7 +107,7 @@ impl Members {
     ) -> Result<MemberRecord> {
         let member = retry(|| {
             let prepared = self.set(caller, project, new_member.clone())?;
-            let existing = self.records.member(prepared.value.project, &new_member.user)?;
+            let existing = self.records.member(prepared.value.project, &prepared.value.user)?;
             existing.ok_or_else(|| Error::not_found(format!("{} is not a member", new_member.user)))?;
             prepared.commit()
         })?;
@@ -140,6 +140,7 @@ impl Members {
         let found = self.access.resolve(caller, project)?;
         authorize(caller, found.number, found.role, ProjectAction::Manage)?;
         let NewMember { user, role } = new_member;
+        let user = self.records.user_name(&user)?;
         // Read the account first. If the user joins a project concurrently, the account's version changes,
         // and this commit fails with a conflict.
         let account = self.records.user(&user)?;
@@ -171,6 +172,8 @@ impl Members {
     /// remove themselves, or if the user is the last owner; catalog errors.
     pub fn remove(&self, caller: &Caller, project: &str, user: &str) -> Result<()> {
         let found = self.access.resolve_including_deleted(caller, project)?;
+        let user = self.records.user_name(user)?;
+        let user = user.as_str();
         let is_self = user == caller.user;
         authorize(
             caller,
@@ -219,6 +222,8 @@ impl Members {
         if found.number == ProjectNumber::HOME {
             return Err(Error::denied("`home` belongs to the server: add an owner instead"));
         }
+        let new_owner = self.records.user_name(new_owner)?;
+        let new_owner = new_owner.as_str();
         if self.records.member(found.number, new_owner)?.is_none() {
             self.access.check_can_add_without_invite(caller, new_owner)?;
         }

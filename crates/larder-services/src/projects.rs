@@ -1,13 +1,13 @@
 //! Creates, updates, lists, deletes and restores projects. `members` manages their membership, and `access`
 //! decides what members may do.
 
-use crate::access::{Access, PROJECT_ID_CHARS, ProjectAction, authorize};
+use crate::access::{Access, PROJECT_ID_CHARS, ProjectAction, VisibleProject, authorize};
 use crate::callers::Caller;
 use crate::drives::Drives;
 use crate::members::Members;
 use crate::passwords::random_chars;
 use crate::records::{
-    AuditEvent, FormerRetention, MemberRecord, Precondition, Prepared, ProjectRecord, RecordChanges,
+    Account, AuditEvent, FormerRetention, MemberRecord, Precondition, Prepared, ProjectRecord, RecordChanges,
     RecordPage, Records, Versioned, changed_names, unknown_project,
 };
 use crate::{SharedDeps, retry};
@@ -25,13 +25,15 @@ const MAX_NAME_BYTES: usize = 100;
 /// The maximum number of projects on a server, excluding `home` but including deleted projects.
 const MAX_PROJECTS: u64 = 10_000;
 /// How long a deleted project can be restored: 30 days.
-const RESTORE_WINDOW_NS: i64 = 30 * DAY_NS;
+pub(crate) const RESTORE_WINDOW_NS: i64 = 30 * DAY_NS;
 /// The grace period before a shorter history retention takes effect: 7 days.
 const HISTORY_GRACE_NS: i64 = 7 * DAY_NS;
 /// The name of the guard record (a shared counter) that counts the projects other than `home`.
 pub(crate) const PROJECTS_GUARD: &str = "projects";
 /// The name of the guard record that stores the last assigned project number. Numbers are never reused.
 const LAST_NUMBER_GUARD: &str = "last-project";
+/// The name under which users see their private project, until they rename it.
+const PRIVATE_LABEL: &str = "private";
 
 /// A project, with the details that are shown to a particular caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,6 +97,27 @@ impl Projects {
                 Error::new(ErrorKind::QuotaExceeded, format!("{} has no quota for projects", caller.user));
             return Err(error.with_hint("ask an admin for a quota"));
         }
+        let mut changes = RecordChanges::default();
+        let payer = Some(caller.user.clone());
+        let mut project =
+            ProjectRecord { payer, quota_bytes, history_days, ..self.allocate(&mut changes, name)? };
+        let number = project.number;
+        let label = self.access.require_exact_label(&caller.user, &project)?;
+        let member = self.members.new_member(&project, &caller.user, Role::Owner, label);
+        project.update_counts(None, Some(member.role));
+        changes.put(&account.record, Precondition::Version(account.version));
+        changes.put(&project, Precondition::Absent);
+        changes.put(&member, Precondition::Absent);
+        changes
+            .audit(AuditEvent { project: Some(number), ..caller.audit_event("project-added", &project.id) });
+        Ok(Prepared { value: project, changes, records: self.records.clone() })
+    }
+
+    /// Reserves a number and an ID, and returns a project without members, which the caller must store.
+    ///
+    /// # Errors
+    /// `Denied` if the server has too many projects; catalog errors.
+    pub(crate) fn allocate(&self, changes: &mut RecordChanges, name: String) -> Result<ProjectRecord> {
         let count_guard = self.records.guard(PROJECTS_GUARD)?;
         if count_guard.record.count >= MAX_PROJECTS {
             return Err(Error::denied(format!("this server has {MAX_PROJECTS} projects: remove one first")));
@@ -103,29 +126,62 @@ impl Projects {
         let number = u32::try_from(last_number.record.count + 1).map(ProjectNumber);
         let number = number.map_err(|_| Error::denied("this server has run out of project numbers"))?;
         let id = format!("p{}", random_chars(self.random, PROJECT_ID_CHARS));
-        let payer = Some(caller.user.clone());
-        let mut project =
-            ProjectRecord { payer, quota_bytes, history_days, ..ProjectRecord::new(number, id, name) };
-        let label = self.access.require_exact_label(&caller.user, &project)?;
-        let member = self.members.new_member(&project, &caller.user, Role::Owner, label);
-        project.update_counts(None, Some(member.role));
-        let mut changes = RecordChanges::default();
-        changes.put(&account.record, Precondition::Version(account.version));
         changes.set_count(&count_guard, count_guard.record.count + 1);
         changes.set_count(&last_number, u64::from(number.0));
+        Ok(ProjectRecord::new(number, id, name))
+    }
+
+    /// Returns the private project of `user`. The first admin and the users of older drives start without
+    /// one, so the first call creates it. This does not check whether a caller's credentials cover the
+    /// project.
+    ///
+    /// Returns `None` if the user has deleted or shared the project, or has a quota of 0 and never had one.
+    ///
+    /// # Errors
+    /// `NotFound` for an unknown user; `Denied` if the user has too many projects; catalog errors.
+    pub fn private_project(&self, user: &str) -> Result<Option<VisibleProject>> {
+        let number = retry(|| {
+            let Versioned { version, record: mut account } = self.records.user(user)?;
+            let mut changes = RecordChanges::default();
+            if self.add_private(&mut changes, &mut account)? {
+                changes.put(&account, Precondition::Version(version));
+                self.records.commit(changes)?;
+            }
+            Ok(account.private_project)
+        })?;
+        let active = self.access.own_projects(user)?.active;
+        let Some(own) = active.iter().find(|own| Some(own.number) == number) else { return Ok(None) };
+        Ok(self.records.project(own.number)?.record.is_private().then(|| own.clone()))
+    }
+
+    /// Adds the creation of a private project to `changes`, which must also store `account`. Returns false if
+    /// the user has had one before, has a quota of 0 (see [`Projects::add`]), or the server has too many
+    /// projects.
+    pub(crate) fn add_private(&self, changes: &mut RecordChanges, account: &mut Account) -> Result<bool> {
+        if account.private_project.is_some()
+            || account.quota_bytes == Some(0)
+            || self.records.guard(PROJECTS_GUARD)?.record.count >= MAX_PROJECTS
+        {
+            return Ok(false);
+        }
+        let user = &account.name;
+        let mut project = self.allocate(changes, PRIVATE_LABEL.to_owned())?;
+        self.members.join(changes, &mut project, user, Role::Owner)?;
+        // Admins see the private projects of all users, and have to tell them apart.
+        project.name = format!("{user} ({PRIVATE_LABEL})");
+        project.payer = Some(user.clone());
+        project.created_for = Some(user.clone());
         changes.put(&project, Precondition::Absent);
-        changes.put(&member, Precondition::Absent);
-        changes
-            .audit(AuditEvent { project: Some(number), ..caller.audit_event("project-added", &project.id) });
-        Ok(Prepared { value: project, changes, records: self.records.clone() })
+        account.private_project = Some(project.number);
+        Ok(true)
     }
 
     /// Updates a project using optimistic locking, where `current` is the version that the caller has read.
     /// Returns the new version.
     ///
     /// # Errors
-    /// Errors from [`authorize`]; `Denied` for renaming `home`; `Conflict` if the project has changed since it
-    /// was read; `Exists` if the caller sees another project under the new name; `Invalid` for a bad name;
+    /// Errors from [`authorize`]; `Denied` for renaming `home`; `Conflict` if the project has changed since
+    /// it was read; `Exists` if the caller sees another project under the new name; `Invalid` for a bad name;
     /// catalog errors.
     pub fn change(
         &self,
@@ -281,10 +337,10 @@ impl Projects {
         };
         let mut items = Vec::new();
         for project in found {
-            let ProjectRecord { number, purge_at, is_purged, .. } = project.record;
+            let ProjectRecord { number, purge_at, .. } = project.record;
             let role = self.access.role_in(number, &caller.user)?;
             let is_visible = authorize(caller, number, role, ProjectAction::Describe).is_ok();
-            if is_visible && !is_purged && purge_at.is_some() == is_deleted {
+            if is_visible && !project.record.is_hidden() && purge_at.is_some() == is_deleted {
                 items.push(self.describe(caller, project)?);
             }
         }
@@ -356,7 +412,7 @@ impl Projects {
 }
 
 /// Validates a project name.
-fn validate_name(name: &str) -> Result<String> {
+pub(crate) fn validate_name(name: &str) -> Result<String> {
     let name = Name::new(name).map_err(|error| Error::invalid(format!("name: {error}")))?;
     let text = std::str::from_utf8(name.as_bytes()).ok().filter(|text| {
         text.len() <= MAX_NAME_BYTES && text.trim() == *text && !text.contains(char::is_control)

@@ -26,8 +26,8 @@ const PROJECTS_PER_SWEEP: usize = 100;
 
 impl Services {
     /// Removes expired tokens, sessions, share links, uploads, transfers and other records. Also completes
-    /// interrupted user removals, removes the schedules of removed devices, and purges projects that were
-    /// deleted 30 days ago. Views of the past that nobody uses are closed.
+    /// interrupted user removals and project splits, removes the schedules of removed devices, and purges
+    /// projects that were deleted 30 days ago. Views of the past that nobody uses are closed.
     ///
     /// Call this every hour, followed by [`Services::remove_expired_records`] until nothing is left. Each
     /// call does a bounded amount of work, and the next call continues it.
@@ -46,6 +46,7 @@ impl Services {
             self.schedules.reschedule_all(),
             self.transfers.sweep_expired(),
             self.finish_user_removals(),
+            self.settle_splits(),
             self.purge_projects(),
         ])
     }
@@ -83,7 +84,7 @@ impl Services {
 
     /// Permanently deletes a project. A large project takes several sweeps, so the project record is removed
     /// last.
-    fn purge(&self, project: Versioned<ProjectRecord>) -> Result<()> {
+    pub(crate) fn purge(&self, project: Versioned<ProjectRecord>) -> Result<()> {
         let number = project.record.number;
         if !project.record.is_purged {
             let mut changes = RecordChanges::default();

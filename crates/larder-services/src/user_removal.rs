@@ -8,9 +8,10 @@ use crate::accounts::home_event;
 use crate::callers::Caller;
 use crate::logins::{last_code_guard, remove_preferences};
 use crate::members::{change_role, last_owner_error};
+use crate::projects::RESTORE_WINDOW_NS;
 use crate::records::{
-    Account, AccountState, GuardRecord, MemberRecord, Precondition, ProjectRecord, RecordChanges, Stored,
-    Versioned, unknown_user,
+    Account, AccountState, GuardRecord, MemberRecord, Precondition, RecordChanges, Stored, Versioned,
+    unknown_user,
 };
 use crate::{Services, retry};
 use larder_core::{Result, Role};
@@ -23,7 +24,8 @@ const MAX_PROJECTS_IN_ERROR: usize = 10;
 
 impl Services {
     /// Removes a user, along with their tokens, memberships, locks, favorites, uploads and schedules. The
-    /// user loses all access immediately.
+    /// user loses all access immediately. Their private project is deleted, and an admin can restore it for
+    /// 30 days.
     ///
     /// # Errors
     /// `Denied` if `caller` is not a recently authenticated admin, or the user is the last active admin or
@@ -42,7 +44,7 @@ impl Services {
             if account.is_active_admin() {
                 self.accounts.decrement_admins(&mut changes, name)?;
             }
-            self.revoke_ownerships(&mut changes, name)?;
+            self.revoke_ownerships(&mut changes, &account)?;
             let being_removed = Account { state: AccountState::BeingRemoved, ..account };
             changes.put(&being_removed, Precondition::Version(version));
             changes.audit(home_event(caller, "user-removed", name));
@@ -57,21 +59,23 @@ impl Services {
     ///
     /// # Errors
     /// `Denied` if a project has no other owner; catalog errors.
-    fn revoke_ownerships(&self, changes: &mut RecordChanges, user: &str) -> Result<()> {
+    fn revoke_ownerships(&self, changes: &mut RecordChanges, account: &Account) -> Result<()> {
+        let user = &account.name;
         let mut owned = self.records.memberships(user)?;
         owned.retain(|member| member.record.role == Role::Owner);
         let mut solely_owned = Vec::new();
         for member in &owned {
-            let ProjectRecord { name, owners, purge_at, .. } =
-                self.records.project(member.record.project)?.record;
-            if owners <= 1 && purge_at.is_none() {
-                solely_owned.push(name);
+            let project = self.records.project(member.record.project)?.record;
+            if project.owners <= 1 && project.purge_at.is_none() && !project.is_private() {
+                solely_owned.push(project.name);
             }
         }
         if !solely_owned.is_empty() {
             solely_owned.truncate(MAX_PROJECTS_IN_ERROR);
             return Err(last_owner_error(user, &solely_owned.join(", ")));
         }
+        // Keep the private project in the last commit, so that it is only deleted if the user is removed.
+        owned.sort_by_key(|member| Some(member.record.project) != account.private_project);
         for member in owned.split_off(owned.len().min(OWNERSHIP_BATCH_SIZE)) {
             // Use a separate commit for each project, because a commit writes to the change feed of only one
             // project.
@@ -87,6 +91,9 @@ impl Services {
     fn revoke_ownership(&self, changes: &mut RecordChanges, member: &Versioned<MemberRecord>) -> Result<()> {
         let Versioned { version, record: mut project } = self.records.project(member.record.project)?;
         let user = &member.record.user;
+        if project.is_private() && project.purge_at.is_none() {
+            project.purge_at = Some(self.records.expiry_after(RESTORE_WINDOW_NS));
+        }
         project.update_counts(Some(Role::Owner), Some(Role::Viewer));
         if project.owners == 0 && project.purge_at.is_none() {
             return Err(last_owner_error(user, &project.name));

@@ -87,7 +87,7 @@ fn a_mount_of_a_server_shows_each_project_as_a_folder() {
     let Some(team) = Team::start() else { return };
     team.owner().ok("PUT", "/dav/photos/f", &[], b"seen");
     let mounted = team.mount();
-    assert_eq!(team.folders(), ["home", "photos"]);
+    assert_eq!(team.folders(), ["home", "photos", "private"]);
     assert_eq!(read(&team.file("photos/f")).as_deref(), Some("seen"));
 
     // Each project is a file system of its own.
@@ -102,7 +102,7 @@ fn a_mount_of_a_server_shows_each_project_as_a_folder() {
 
     let states = team.states().expect("all mounts respond");
     let mount_points: Vec<&str> = states.iter().filter_map(|state| state["mounts"][0].as_str()).collect();
-    let expected = ["home", "photos"].map(|name| team.file(name).display().to_string());
+    let expected = ["home", "photos", "private"].map(|name| team.file(name).display().to_string());
     assert_eq!(mount_points, expected);
 
     let dir = team.device.mount_point().display().to_string();
@@ -130,7 +130,7 @@ fn device_commands_cover_all_projects() {
     }
     let watching = LineProcess::start(&mut team.device.command(&["status", "--watch", "--json", &dir]));
     let states: Value = serde_json::from_str(&watching.line(TIMEOUT_SECS)).expect("the JSON is valid");
-    assert_eq!(states.as_array().map(Vec::len), Some(2), "{states}");
+    assert_eq!(states.as_array().map(Vec::len), Some(3), "{states}");
     drop(watching);
     let url = format!("http://{}", team.server.address());
     let again = team.device.run(&["mount", &url, &dir], TIMEOUT_SECS).ok();
@@ -194,9 +194,35 @@ fn mount_follows_project_membership_changes() {
     let path = format!("/api/projects/{}/members/anna", team.photos_id);
     team.owner().ok("DELETE", &path, &[], b"");
     signal(mounted.id(), libc::SIGHUP);
-    assert!(eventually(|| team.folders() == ["home", "music"]), "{}", team.device.log());
+    assert!(eventually(|| team.folders() == ["home", "music", "private"]), "{}", team.device.log());
     mounted.stop();
     assert!(names(&team.device.mount_point()).is_empty());
+    team.shut_down();
+}
+
+#[test]
+fn unsent_change_survives_when_its_folder_becomes_a_project() {
+    let Some(team) = Team::start() else { return };
+    team.owner().ok("MKCOL", "/dav/home/trip", &[], b"");
+    team.owner().ok("PUT", "/dav/home/trip/plan", &[], b"north");
+    let mounted = team.mount();
+    let dir = team.device.mount_point().display().to_string();
+    assert_eq!(read(&team.file("home/trip/plan")).as_deref(), Some("north"));
+    team.device.run(&["pause", &dir], TIMEOUT_SECS).ok();
+    fs::write(team.file("home/trip/plan"), "south").expect("the file is written");
+
+    let headers = [("Content-Type", "application/json")];
+    team.owner().ok("POST", "/api/projects/home/split", &headers, br#"{"path":"trip"}"#);
+    team.device.run(&["resume", &dir], TIMEOUT_SECS).ok();
+    team.device.run(&["push", &dir, "--wait"], TIMEOUT_SECS).ok();
+    assert_eq!(team.owner().ok("GET", "/dav/home/trip/plan", &[], b"").text(), "south");
+    signal(mounted.id(), libc::SIGHUP);
+    assert!(
+        eventually(|| read(&team.file("trip/plan")).as_deref() == Some("north")),
+        "{}",
+        team.device.log()
+    );
+    mounted.stop();
     team.shut_down();
 }
 
@@ -221,7 +247,7 @@ fn later_projects_inherit_limits_and_pauses() {
 
     add("music");
     signal(mounted.id(), libc::SIGHUP);
-    assert!(eventually(|| team.states().is_some_and(|states| states.len() == 3)), "{}", team.device.log());
+    assert!(eventually(|| team.states().is_some_and(|states| states.len() == 4)), "{}", team.device.log());
     assert_eq!(settings("music"), shared);
 
     mounted.stop();

@@ -60,8 +60,11 @@ fn only_members_can_see_a_project() {
     let mut eve = Client::new(server.address(), "eve", &add_user(&env, "eve"));
     let member = json!({ "user": "anna", "role": "editor" });
     let id = add_project(&mut server.client(), "Fotos für Anna", &member);
-    assert_eq!(list_paths(&mut anna, "/dav/"), ["/dav/", "/dav/Fotos%20f%C3%BCr%20Anna/", "/dav/home/"]);
-    assert_eq!(list_paths(&mut eve, "/dav/"), ["/dav/", "/dav/home/"]);
+    assert_eq!(
+        list_paths(&mut anna, "/dav/"),
+        ["/dav/", "/dav/Fotos%20f%C3%BCr%20Anna/", "/dav/home/", "/dav/private/"]
+    );
+    assert_eq!(list_paths(&mut eve, "/dav/"), ["/dav/", "/dav/home/", "/dav/private/"]);
 
     // The project can be addressed by its name in NFC (as on most systems), by its name in NFD (as on a Mac),
     // or by its id.

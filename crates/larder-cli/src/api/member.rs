@@ -81,7 +81,7 @@ impl MemberCommand {
                 let members_path = members_path(&project)?;
                 // The DELETE request is idempotent and succeeds for non-members too, so check first.
                 let members: Vec<Member> = server.list(&members_path)?;
-                if !members.iter().any(|member| member.user == user) {
+                if !members.iter().any(|member| member.user.to_lowercase() == user.to_lowercase()) {
                     return Err(Error::not_found(format!("{user} is not a member of {project}")));
                 }
                 server.request("DELETE", &format!("{members_path}/{}", encoded(&user)), None)?;
@@ -94,7 +94,7 @@ impl MemberCommand {
 
 fn format_members(members: &[Member]) -> String {
     let mut table = Table::new(["User", "Role", "Joined"]);
-    for Member { user, role, joined } in members {
+    for Member { user, role, joined, .. } in members {
         table.add([user.clone(), role.name().into(), to_local(joined)]);
     }
     table.to_string()

@@ -33,6 +33,9 @@ enum UserCommand {
     Add {
         /// User name, made of letters, digits and . _ - @ (at most 64 bytes)
         name: String,
+        /// Name that other people see, such as "Anna Berg"
+        #[arg(long, value_name = "NAME")]
+        display_name: Option<String>,
         /// Role in the home project: owners manage it and also become server admins, editors read and write,
         /// and viewers only read
         #[arg(
@@ -65,6 +68,9 @@ enum UserCommand {
     Change {
         /// User name
         name: String,
+        /// Name that other people see, such as "Anna Berg"
+        #[arg(long, value_name = "NAME")]
+        display_name: Option<String>,
         /// Grant or revoke admin rights
         #[arg(long, value_name = "true|false")]
         admin: Option<bool>,
@@ -95,7 +101,7 @@ enum UserCommand {
         #[arg(long)]
         revoke_devices: bool,
     },
-    /// Remove a user
+    /// Remove a user and their private project
     Remove {
         /// User name
         name: String,
@@ -113,11 +119,12 @@ impl UserArgs {
             UserCommand::List => {
                 context.show_entries(&Value::Array(server.list("/api/users")?), format_users)?;
             }
-            UserCommand::Add { name, role, no_home, admin, quota, email, password_stdin } => {
+            UserCommand::Add { name, display_name, role, no_home, admin, quota, email, password_stdin } => {
                 // Owners of the home project have always been server admins too.
                 let is_admin = admin || (role == RoleArg::Owner && !no_home);
                 let new_user = NewUser {
                     name: name.clone(),
+                    display_name,
                     role: (!no_home).then_some(role.into()),
                     server_role: Some(server_role(is_admin)),
                     quota: quota.as_deref().map(parse_quota).transpose()?.flatten(),
@@ -129,8 +136,18 @@ impl UserArgs {
                 context
                     .show_entry(&added, |added: AddedUser| append_password(confirmation, added.password))?;
             }
-            UserCommand::Change { name, admin, disabled, quota, email, no_totp, no_passkeys } => {
+            UserCommand::Change {
+                name,
+                display_name,
+                admin,
+                disabled,
+                quota,
+                email,
+                no_totp,
+                no_passkeys,
+            } => {
                 let change = UserChange {
+                    display_name,
                     server_role: admin.map(server_role),
                     disabled,
                     quota: quota.as_deref().map(parse_quota).transpose()?,

@@ -20,6 +20,8 @@ use utoipa::ToSchema;
 pub(crate) struct Me {
     /// The user's name.
     user: String,
+    /// The name that other people see. It is the user name unless another one was chosen.
+    display_name: String,
     #[schema(schema_with = words::server_role)]
     server_role: ServerRole,
     /// The quota in bytes for the projects that the user pays for. Null if there is no quota, or if the
@@ -57,6 +59,8 @@ pub(crate) struct UserStorage {
 pub(crate) struct Person {
     /// The user's name.
     name: String,
+    /// The name that other people see. It is the user name unless another one was chosen.
+    display_name: String,
 }
 
 /// A user who is being removed.
@@ -66,6 +70,14 @@ pub(crate) struct LeavingUser {
     name: String,
     #[schema(schema_with = words::state)]
     state: AccountState,
+}
+
+/// A request to update the caller's own account.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct OwnChange {
+    /// The name that other people see, at most 64 characters. An empty name removes it.
+    display_name: String,
 }
 
 /// A request to change the caller's own password.
@@ -89,6 +101,7 @@ pub(crate) struct OwnPassword {
 pub(crate) fn me(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let account = call.services.records().user(&caller.user)?.record;
+    let display_name = account.shown_name().to_owned();
     let totp = account.has_totp();
     let csrf_token = caller.session().map(BrowserSession::csrf_token);
     let Account { name, quota_bytes, passkeys, needs_passkey, .. } = account;
@@ -103,6 +116,7 @@ pub(crate) fn me(call: &ApiCall) -> HandlerResult {
     });
     Ok(Reply::ok(&Me {
         user: name,
+        display_name,
         server_role: caller.server_role,
         quota,
         used,
@@ -113,6 +127,13 @@ pub(crate) fn me(call: &ApiCall) -> HandlerResult {
         needs_passkey,
         csrf_token,
     }))
+}
+
+/// Changes the calling user's display name.
+pub(crate) fn update_me(call: &ApiCall) -> HandlerResult {
+    let OwnChange { display_name } = call.json()?;
+    call.services.accounts().set_display_name(call.require_caller()?, &display_name)?;
+    me(call)
 }
 
 /// Changes the calling user's password.
@@ -134,13 +155,13 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
         .fill(|after, limit| services.accounts().list(after, limit), |account| describe(services, account))
 }
 
-/// Lists users whose name begins with the text in the query.
+/// Lists users whose user name or display name begins with the text in the query.
 pub(crate) fn search(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let prefix = call.param_or_query("q")?;
     PageRequest::from_call(call, &prefix)?.fill(
-        |after, limit| call.services.accounts().search_user_names(caller, &prefix, after, limit),
-        |name| Ok(Person { name }),
+        |after, limit| call.services.accounts().search(caller, &prefix, after, limit),
+        |account| Ok(Person { display_name: account.shown_name().to_owned(), name: account.name }),
     )
 }
 
@@ -203,12 +224,14 @@ fn describe(services: &Services, account: Account) -> Result<User> {
 
 /// Describes a user, with the storage usage and token count left at zero.
 fn base_user(account: Account, role: Option<Role>) -> User {
+    let display_name = account.shown_name().to_owned();
     let totp = account.has_totp();
     let passkeys = account.passkeys.len();
     let identities = account.identities.len();
     let Account { name, server_role, email, quota_bytes: quota, state, .. } = account;
     User {
         name,
+        display_name,
         server_role,
         role,
         email,

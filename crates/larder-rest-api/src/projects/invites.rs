@@ -56,7 +56,7 @@ pub(crate) fn get(call: &ApiCall) -> HandlerResult {
 pub(crate) fn accept(call: &ApiCall) -> HandlerResult {
     let services = &call.services;
     let token = call.param("token");
-    let NewAccount { name, password } = call.json()?;
+    let NewAccount { name, display_name, password } = call.json()?;
     if name.is_none() && password.is_none() {
         let caller = call
             .require_caller()
@@ -68,7 +68,7 @@ pub(crate) fn accept(call: &ApiCall) -> HandlerResult {
     }
     let name = name.ok_or_else(|| Failure::invalid("name", "missing"))?;
     let password = password.ok_or_else(|| Failure::invalid("password", "missing"))?;
-    let request = SignUp::new(name, password, call.client.clone());
+    let request = SignUp::new(name, password, call.client.clone()).with_display_name(display_name);
     create(call, || services.invites().sign_up(token, &request), membership)
 }
 

@@ -15,7 +15,7 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let project = call.param("project");
     PageRequest::from_call(call, "")?.fill(
         |after, limit| call.services.members().list(caller, project, after, limit),
-        |member| Ok(describe(&member)),
+        |member| Ok(describe(call, &member)),
     )
 }
 
@@ -27,7 +27,7 @@ pub(crate) fn add(call: &ApiCall) -> HandlerResult {
     create(
         call,
         || call.services.members().add(caller, project, new_member.clone()),
-        |member| Reply::json(StatusCode::CREATED, &describe(member)),
+        |member| Reply::json(StatusCode::CREATED, &describe(call, member)),
     )
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn update(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let project = call.param("project");
     let member = call.services.members().update_role(caller, project, &change).map_err(denied_as_conflict)?;
-    Ok(Reply::ok(&describe(&member)))
+    Ok(Reply::ok(&describe(call, &member)))
 }
 
 /// Removes a member. The user is given in the path or in the query.
@@ -64,6 +64,9 @@ pub(crate) fn transfer(call: &ApiCall) -> HandlerResult {
     super::get(call)
 }
 
-fn describe(member: &larder_services::MemberRecord) -> Member {
-    Member { user: member.user.clone(), role: member.role, joined: time::rfc3339(member.joined_at) }
+fn describe(call: &ApiCall, member: &larder_services::MemberRecord) -> Member {
+    let user = member.user.clone();
+    // A damaged account must not hide the list of members.
+    let display_name = call.services.accounts().display_name(&user).unwrap_or_else(|_| user.clone());
+    Member { user, display_name, role: member.role, joined: time::rfc3339(member.joined_at) }
 }

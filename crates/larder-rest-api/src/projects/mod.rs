@@ -7,12 +7,12 @@ pub(super) mod shares;
 
 use crate::call::ApiCall;
 use crate::conditional_update::change;
-use crate::create::create;
+use crate::create::{create, run_idempotent};
 use crate::page::PageRequest;
 use crate::reply::{HandlerResult, Reply};
 use http::StatusCode;
 use larder_core::{Error, Role};
-use larder_rest_proto::{DeletedProject, NewProject, Project, ProjectChange, time};
+use larder_rest_proto::{DeletedProject, NewProject, Project, ProjectChange, ProjectSplit, time};
 use larder_services::{ProjectAction, ProjectInfo, Versioned};
 
 /// Lists the projects that the caller can see.
@@ -47,6 +47,16 @@ pub(crate) fn add(call: &ApiCall) -> HandlerResult {
             Reply::json(StatusCode::CREATED, &added)
         },
     )
+}
+
+/// Turns a folder into a project.
+pub(crate) fn split(call: &ApiCall) -> HandlerResult {
+    let request: ProjectSplit = call.json()?;
+    let caller = call.require_caller()?;
+    run_idempotent(call, |_| {
+        let id = call.services.split_project(caller, call.param("project"), &request)?;
+        Ok(Reply::json(StatusCode::CREATED, &describe(call.services.projects().info(caller, &id)?)))
+    })
 }
 
 /// Updates a project.
@@ -86,6 +96,7 @@ fn describe(info: ProjectInfo) -> Project {
 
 /// Describes a project, with its usage left at zero. `name` is the name under which the caller sees it.
 fn base_project(project: larder_services::ProjectRecord, name: String, role: Option<Role>) -> Project {
+    let private = project.is_private();
     let larder_services::ProjectRecord { id, payer, quota_bytes, history_days, .. } = project;
     Project {
         id,
@@ -98,6 +109,7 @@ fn base_project(project: larder_services::ProjectRecord, name: String, role: Opt
         history_purged_at: project.former_history.map(|former| time::rfc3339(former.applies_until)),
         member_peers: project.member_peers,
         members: project.members,
+        private,
         purged_at: project.purge_at.map(time::rfc3339),
         version: None,
     }

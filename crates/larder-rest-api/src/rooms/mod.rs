@@ -17,7 +17,7 @@ use http::StatusCode;
 use larder_api_common::{Api, Failure, response};
 use larder_core::{AccountCheck, Error, ErrorKind, Result};
 use larder_policy::Tick;
-use larder_rest_proto::{RoomFile, RoomOffer, RoomReject, RoomTransfer, RoomTransfers};
+use larder_rest_proto::{RoomFile, RoomJoin, RoomOffer, RoomReject, RoomTransfer, RoomTransfers};
 use larder_rooms::{Now, RoomDeps, RoomLimits, RoomUser, Rooms, SWEEP_INTERVAL};
 use larder_services::Caller;
 use serde::Serialize;
@@ -115,7 +115,14 @@ pub(crate) fn open(call: &ApiCall) -> HandlerResult {
 pub(crate) fn join(call: &ApiCall) -> HandlerResult {
     let token = call.room_token.as_ref().map(|token| token.secret.as_str());
     let user = call.caller.as_ref().map(|caller| room_user(call, caller));
-    let joined = room_service(call)?.registry.join(call.param("room_id"), &call.json()?, token, user)?;
+    let mut request: RoomJoin = call.json()?;
+    if let Some(user) = &user
+        && token.is_none()
+        && request.name.is_empty()
+    {
+        request.name = call.services.accounts().display_name(&user.name)?;
+    }
+    let joined = room_service(call)?.registry.join(call.param("room_id"), &request, token, user)?;
     Ok(Reply::ok(&joined).with_room_cookie(joined.token))
 }
 

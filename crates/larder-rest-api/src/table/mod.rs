@@ -113,6 +113,10 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
     Endpoint::new("GET", "/api/me", User, users::me)
         .summary("Returns the current user.")
         .returns::<users::Me>(200),
+    Endpoint::new("PATCH", "/api/me", PasswordLogin, users::update_me)
+        .summary("Changes the caller's display name.")
+        .takes::<users::OwnChange>()
+        .returns::<users::Me>(200),
     Endpoint::new("POST", "/api/auth/login", PasswordInRequest, sessions::log_in)
         .summary("Logs in a browser with the password in the body, and sets a session cookie.")
         .takes::<sessions::Login>()
@@ -153,7 +157,7 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         .summary("Lists the users by name.")
         .lists::<messages::User>(),
     Endpoint::new("GET", "/api/people", User, users::search)
-        .summary("Finds users by name prefix. Only available to project owners.")
+        .summary("Finds users by user name or display name, ignoring case. Only available to project owners.")
         .query(&[("q", RequiredText, "The name prefix.")])
         .lists::<users::Person>(),
     Endpoint::new("POST", "/api/users", RecentAdmin, users::add)
@@ -212,6 +216,14 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
     Endpoint::new("POST", "/api/projects/{project}/restore", MANAGE, projects::restore)
         .summary("Restores a deleted project.")
         .returns::<messages::Project>(200),
+    Endpoint::new("POST", "/api/projects/{project}/split", MANAGE, projects::split)
+        .summary(
+            "Turns a folder into a project with the same members, so that it can be shared with more people. \
+             Share links and stars follow it. An admin must be an owner or editor of the project.",
+        )
+        .takes::<messages::ProjectSplit>()
+        .returns::<messages::Project>(201)
+        .as_job(),
     Endpoint::new("POST", "/api/projects/{project}/owner", MANAGE, members::transfer)
         .summary(
             "Makes a user an owner. Owners who name themselves also become the project's payer. An admin \

@@ -107,7 +107,7 @@ impl LoginLimiter {
     /// If the limit is reached, counts nothing and returns the time to wait before the next attempt.
     pub(crate) fn take(&mut self, address: IpAddr, user: &str, now: Tick) -> Result<Attempt, Duration> {
         let address = network(address);
-        let user = truncate_name(user);
+        let user = name_key(user);
         let is_known_address = self.known_logins.contains(&(address, user.clone()));
         let mut keys = vec![Key::Address(address)];
         let mut fallback = vec![Key::Fallback(address, user.clone())];
@@ -167,17 +167,17 @@ impl LoginLimiter {
         if self.looked_up_users.len() >= MAX_KNOWN_LOGINS {
             self.looked_up_users.clear();
         }
-        self.looked_up_users.insert(truncate_name(user))
+        self.looked_up_users.insert(name_key(user))
     }
 
     /// Records that a user's earlier logins could not be read, so that a later attempt retries.
     pub(crate) fn address_lookup_failed(&mut self, user: &str) {
-        self.looked_up_users.remove(&truncate_name(user));
+        self.looked_up_users.remove(&name_key(user));
     }
 
     /// Remembers addresses from which a user has logged in before.
     pub(crate) fn add_known_addresses(&mut self, user: &str, addresses: Vec<IpAddr>) {
-        addresses.into_iter().for_each(|address| self.remember(network(address), truncate_name(user)));
+        addresses.into_iter().for_each(|address| self.remember(network(address), name_key(user)));
     }
 
     fn remember(&mut self, address: IpAddr, user: String) {
@@ -189,10 +189,10 @@ impl LoginLimiter {
     }
 }
 
-/// Truncates a name to the part that is used as its rate limit key. Unauthenticated clients can send names of
-/// any length.
-pub(crate) fn truncate_name(name: &str) -> String {
-    name.chars().take(NAME_CHARS).collect()
+/// Returns the rate limit key of a name. It ignores case, as logins do, and is truncated, because
+/// unauthenticated clients can send names of any length.
+pub(crate) fn name_key(name: &str) -> String {
+    name.chars().take(NAME_CHARS).collect::<String>().to_lowercase()
 }
 
 /// Returns the network that an address is counted under. An IPv6 user can pick any address in a /64, so the
@@ -235,6 +235,7 @@ mod tests {
         let mut attempts = LoginLimiter::default();
         assert_eq!(exhaust(&mut attempts, HOME, "admin"), 12, "PER_ADDRESS and FALLBACK");
         let wait = attempts.take(HOME, "admin", Tick(0)).expect_err("no attempt is left");
+        attempts.take(HOME, "Admin", Tick(0)).expect_err("another case gives no further attempts");
         assert!(wait <= Duration::from_secs(6), "{wait:?}");
         let _ = attempts.take(HOME, "admin", Tick(0).after(wait)).expect("an attempt is left after the wait");
     }

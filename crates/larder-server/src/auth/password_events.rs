@@ -5,7 +5,7 @@
 //! The fail2ban filter in `docs/guide/server.md` matches the path of this module.
 
 use super::buckets::{Allowance, BucketKey, Buckets};
-use super::login_limiter::{network, truncate_name};
+use super::login_limiter::{name_key, network};
 use crate::system::clock::tick;
 use larder_policy::Tick;
 use larder_services::{Caller, Credentials, RequestClient, Services, ShareLink, WRONG_PASSWORD};
@@ -146,11 +146,7 @@ impl PasswordEvents {
 
 /// Returns the rate limit keys for an event. `is_correct` is true for a correct password.
 fn event_keys(is_correct: bool, name: &str, address: IpAddr) -> [Key; 2] {
-    [Some(network(address)), None].map(|address| Key::Event {
-        is_correct,
-        name: truncate_name(name),
-        address,
-    })
+    [Some(network(address)), None].map(|address| Key::Event { is_correct, name: name_key(name), address })
 }
 
 /// Returns the keys under which a line about `address` counts.

@@ -69,7 +69,7 @@ impl ChunkedUploads<'_> {
         B::Error: Into<BodyError>,
     {
         let UploadUrl { user, name, part } = url;
-        if user != self.caller.user {
+        if user.to_lowercase() != self.caller.user.to_lowercase() {
             return Err(Error::not_found("there is no such upload"));
         }
         let (head, body) = request.into_parts();

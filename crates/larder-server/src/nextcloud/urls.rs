@@ -47,7 +47,7 @@ pub(crate) struct UploadUrl {
 impl FilesRoot {
     /// Returns true if these are the files of `user`.
     pub(crate) fn belongs_to(&self, user: &str) -> bool {
-        self.user.as_deref().is_none_or(|owner| owner == user)
+        self.user.as_deref().is_none_or(|owner| owner.to_lowercase() == user.to_lowercase())
     }
 
     /// Returns the segments of `path` after the prefix. The first is the project name.

@@ -58,6 +58,7 @@ fn add_user(world: &World, name: &str) -> Caller {
         password: Some("long enough".to_owned()),
         server_role: Some(ServerRole::User),
         role: None,
+        display_name: None,
         email: None,
         quota: None,
     };

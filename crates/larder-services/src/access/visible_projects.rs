@@ -156,11 +156,8 @@ impl Access {
         }
         // Only admins can find projects of which they are not members.
         let found = if caller.is_admin() { self.project_by_id(project)? } else { None };
-        let ProjectRecord { number, id, name, purge_at, is_purged, .. } =
-            found.ok_or_else(unknown_project)?.record;
-        if is_purged {
-            return Err(unknown_project());
-        }
+        let ProjectRecord { number, id, name, purge_at, .. } =
+            found.filter(|stored| !stored.record.is_hidden()).ok_or_else(unknown_project)?.record;
         let is_deleted = purge_at.is_some();
         Ok(ResolvedProject { number, id, name: Name::new(name)?, role: None, is_payer: false, is_deleted })
     }
@@ -180,7 +177,9 @@ impl Access {
         for Versioned { record: member, .. } in self.records.memberships(user)? {
             let found: Option<Versioned<ProjectRecord>> =
                 self.records.find(&ProjectRecord::key_for(member.project))?;
-            own.extend(found.filter(|stored| !stored.record.is_purged).map(|stored| (member, stored.record)));
+            own.extend(
+                found.filter(|stored| !stored.record.is_hidden()).map(|stored| (member, stored.record)),
+            );
         }
         if own.is_empty() {
             return Ok(None);

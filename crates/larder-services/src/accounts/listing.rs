@@ -17,28 +17,31 @@ impl Accounts {
         Ok(page)
     }
 
-    /// Returns a page of the names of active users that begin with `prefix`. Only admins and project owners,
-    /// who can invite others, may search.
+    /// Returns a page of the active users whose user name or display name has a word that begins with
+    /// `prefix`, ignoring case. Only admins and project owners, who can invite others, may search.
     ///
     /// # Errors
     /// `Denied` for a non-admin who owns no project, and for a token that only gives access to files; catalog
     /// errors.
-    pub fn search_user_names(
+    pub fn search(
         &self,
         caller: &Caller,
         prefix: &str,
         after: Option<&RecordCursor>,
         limit: usize,
-    ) -> Result<RecordPage<String>> {
+    ) -> Result<RecordPage<Account>> {
         caller.require_self_management()?;
         let is_owner =
             self.access.visible_projects(caller)?.iter().any(|project| project.role == Role::Owner);
         if !is_owner && !caller.is_admin() {
             return Err(Error::denied("only project owners may search for users"));
         }
-        let range = RecordRange::StartsWith(prefix.as_bytes().to_vec());
-        let page: RecordPage<Account> = self.records.list(None, range, after, limit)?;
-        let active = page.items.into_iter().filter(|account| account.state == AccountState::Active);
-        Ok(RecordPage { items: active.map(|account| account.name).collect(), next: page.next })
+        let word_start = format!(" {}", prefix.to_lowercase());
+        let mut page = self.list(after, limit)?;
+        page.items.retain(|account| {
+            let names = format!(" {} {}", account.name, account.shown_name()).to_lowercase();
+            account.state == AccountState::Active && names.contains(&word_start)
+        });
+        Ok(page)
     }
 }

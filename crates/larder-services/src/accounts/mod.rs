@@ -10,6 +10,7 @@ use crate::access::Access;
 use crate::callers::{Caller, Callers};
 use crate::members::Members;
 use crate::passwords::{generate_password, hash};
+use crate::projects::Projects;
 use crate::records::{
     Account, AccountState, AuditEvent, MAX_USER_NAME_BYTES, Precondition, Prepared, RecordChanges, Records,
     ServerRole, UnknownFields, Versioned, changed_names,
@@ -27,11 +28,17 @@ const MAX_EMAIL_BYTES: usize = 254;
 /// The name of the guard record (a counter that commits use as a precondition) that counts the admins who can
 /// log in. It is created together with the first admin.
 const ADMINS_GUARD: &str = "admins";
+/// The name of the guard record that counts the accounts ever created, so that concurrent requests cannot
+/// create names that differ only in case.
+const ADDED_USERS_GUARD: &str = "added-users";
+/// Maximum length of a display name, in characters.
+const MAX_DISPLAY_NAME_CHARS: usize = 64;
 
 /// Returns the audit events to record when `caller` applies `change` to the account `name`.
 fn audit_events(change: &UserChange, caller: &Caller, name: &str) -> Vec<AuditEvent> {
     let settings = changed_names(&[
         (change.server_role.is_some(), "server_role"),
+        (change.display_name.is_some(), "display_name"),
         (change.email.is_some(), "email"),
         (change.quota.is_some(), "quota"),
         (change.disabled.is_some(), "disabled"),
@@ -59,10 +66,16 @@ pub struct Accounts {
     access: Arc<Access>,
     tokens: Arc<Tokens>,
     members: Arc<Members>,
+    projects: Arc<Projects>,
 }
 
 impl Accounts {
-    pub(crate) fn new(deps: &SharedDeps, tokens: &Arc<Tokens>, members: &Arc<Members>) -> Arc<Self> {
+    pub(crate) fn new(
+        deps: &SharedDeps,
+        tokens: &Arc<Tokens>,
+        members: &Arc<Members>,
+        projects: &Arc<Projects>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             records: deps.records.clone(),
             random: deps.random,
@@ -70,6 +83,7 @@ impl Accounts {
             access: deps.access.clone(),
             tokens: tokens.clone(),
             members: members.clone(),
+            projects: projects.clone(),
         })
     }
 
@@ -87,11 +101,12 @@ impl Accounts {
         let account =
             Account { has_initial_password: is_generated, ..new_account(ADMIN, ServerRole::Admin, hash) };
         let is_added = retry(|| {
+            let mut changes = RecordChanges::default();
+            let inserted = self.insert_account(&mut changes, &account, Some(Role::Owner));
             if self.has_admin()? {
                 return Ok(false);
             }
-            let mut changes = RecordChanges::default();
-            self.insert_account(&mut changes, &account, Some(Role::Owner))?;
+            inserted?;
             changes.audit(home_event(&Caller::operator(ADMIN), "user-added", ADMIN));
             self.records.commit(changes).map(|()| true)
         })?;
@@ -105,10 +120,11 @@ impl Accounts {
 
     /// Returns true if there is an admin, or a user named `admin`.
     fn has_admin(&self) -> Result<bool> {
-        Ok(self.records.guard(ADMINS_GUARD)?.record.count > 0 || self.records.account(ADMIN)?.is_some())
+        Ok(self.records.guard(ADMINS_GUARD)?.record.count > 0
+            || self.records.account_ignoring_case(ADMIN)?.is_some())
     }
 
-    /// Prepares the creation of a user.
+    /// Prepares the creation of a user and of their private project.
     ///
     /// # Errors
     /// `Denied` if `caller` is not a recently authenticated admin; `Exists` if the name or email address is
@@ -116,14 +132,20 @@ impl Accounts {
     pub fn add(&self, caller: &Caller, new_user: NewUser) -> Result<Prepared<Account>> {
         caller.require_admin()?;
         self.callers.require_recent_login(caller)?;
-        let NewUser { name, password, server_role, role: home_role, email, quota: quota_bytes } = new_user;
+        let NewUser { name, display_name, password, server_role, role, email, quota: quota_bytes } = new_user;
         self.check_email(&name, email.as_deref())?;
         self.check_new_name(&name)?;
+        let display_name = parse_display_name(&display_name.unwrap_or_default())?;
         let hash = hash(&password.unwrap_or_default(), self.random)?;
-        let account =
-            Account { email, quota_bytes, ..new_account(&name, server_role.unwrap_or_default(), hash) };
+        let mut account = Account {
+            display_name,
+            email,
+            quota_bytes,
+            ..new_account(&name, server_role.unwrap_or_default(), hash)
+        };
         let mut changes = RecordChanges::default();
-        self.insert_account(&mut changes, &account, home_role)?;
+        self.projects.add_private(&mut changes, &mut account)?;
+        self.insert_account(&mut changes, &account, role)?;
         changes.audit(home_event(caller, "user-added", &name));
         Ok(Prepared { value: account, changes, records: self.records.clone() })
     }
@@ -135,7 +157,6 @@ impl Accounts {
     /// # Errors
     /// `Exists` if the name is taken; catalog errors.
     pub fn add_with_hash(&self, name: &str, role: Role, hash: &str) -> Result<()> {
-        self.check_new_name(name)?;
         let server_role = if role == Role::Owner { ServerRole::Admin } else { ServerRole::User };
         let mut changes = RecordChanges::default();
         self.insert_account(&mut changes, &new_account(name, server_role, hash.to_owned()), Some(role))?;
@@ -167,10 +188,11 @@ impl Accounts {
     /// `Invalid` for a bad name; `Exists` if it is taken; catalog errors.
     fn check_new_name(&self, name: &str) -> Result<()> {
         check_name(name)?;
-        let message = match self.records.account(name)?.map(|existing| existing.record.state) {
-            None => return Ok(()),
-            Some(AccountState::BeingRemoved) => format!("user {name} is still being removed"),
-            Some(AccountState::Active | AccountState::Disabled) => format!("user {name} already exists"),
+        let Some(existing) = self.records.account_ignoring_case(name)? else { return Ok(()) };
+        let Account { name, state, .. } = existing.record;
+        let message = match state {
+            AccountState::BeingRemoved => format!("user {name} is still being removed"),
+            AccountState::Active | AccountState::Disabled => format!("user {name} already exists"),
         };
         Err(Error::exists(message))
     }
@@ -181,7 +203,7 @@ impl Accounts {
     /// # Errors
     /// `Invalid` for a bad name; `Exists` if it is taken; catalog errors.
     pub(crate) fn check_signup_name(&self, name: &str) -> Result<()> {
-        if name == ADMIN {
+        if name.eq_ignore_ascii_case(ADMIN) {
             return Err(Error::exists(format!("the name {ADMIN} is taken")));
         }
         self.check_new_name(name)
@@ -191,13 +213,16 @@ impl Accounts {
     /// home project with that role.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; catalog errors.
+    /// `Invalid` for a bad name; `Exists` if it is taken, in any case; catalog errors.
     pub(crate) fn insert_account(
         &self,
         changes: &mut RecordChanges,
         account: &Account,
         home_role: Option<Role>,
     ) -> Result<()> {
+        let added = self.records.guard(ADDED_USERS_GUARD)?;
+        self.check_new_name(&account.name)?;
+        changes.set_count(&added, added.record.count + 1);
         changes.put(account, Precondition::Absent);
         if account.is_active_admin() {
             self.increment_admins(changes)?;
@@ -237,6 +262,12 @@ impl Accounts {
         let mut after = before.clone();
         after.server_role = change.server_role.unwrap_or(after.server_role);
         after.quota_bytes = change.quota.unwrap_or(after.quota_bytes);
+        if let Some(display_name) = &change.display_name {
+            after.display_name = parse_display_name(display_name)?;
+        }
+        if before.quota_bytes == Some(0) {
+            self.projects.add_private(&mut changes, &mut after)?;
+        }
         if let Some(email) = change.email {
             self.check_email(&before.name, email.as_deref())?;
             after.email = email;
@@ -268,6 +299,33 @@ impl Accounts {
         }
         self.records.commit(changes)?;
         self.records.user(&before.name)
+    }
+
+    /// Returns the name that other people see for `user`. This is the user name itself if the user has no
+    /// display name, or no longer exists.
+    ///
+    /// # Errors
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub fn display_name(&self, user: &str) -> Result<String> {
+        let chosen = self.records.account(user)?.and_then(|stored| stored.record.display_name);
+        Ok(chosen.unwrap_or_else(|| user.to_owned()))
+    }
+
+    /// Changes the caller's display name. An empty name removes it.
+    ///
+    /// # Errors
+    /// `Denied` for a token; `Invalid` for a bad name; catalog errors.
+    pub fn set_display_name(&self, caller: &Caller, display_name: &str) -> Result<()> {
+        retry(|| {
+            let Versioned { version, record: mut account } = self.records.user(&caller.user)?;
+            caller.check_account(&account)?;
+            account.display_name = parse_display_name(display_name)?;
+            let mut changes = RecordChanges::default();
+            changes.put(&account, Precondition::Version(version));
+            let event = caller.audit_event("user-changed", &account.name);
+            changes.audit(AuditEvent { settings: vec!["display_name"], ..event });
+            self.records.commit(changes)
+        })
     }
 
     fn increment_admins(&self, changes: &mut RecordChanges) -> Result<()> {
@@ -312,6 +370,8 @@ impl Accounts {
 pub(crate) fn new_account(name: &str, server_role: ServerRole, password_hash: String) -> Account {
     Account {
         name: name.to_owned(),
+        display_name: None,
+        private_project: None,
         server_role,
         password_hash,
         email: None,
@@ -343,6 +403,25 @@ fn check_name(name: &str) -> Result<()> {
         return Err(Error::invalid(format!("invalid user name {name:?}: expected {rule}")));
     }
     Ok(())
+}
+
+/// Validates and trims a display name. Returns `None` if it is empty.
+///
+/// # Errors
+/// `Invalid` for more than 64 characters, and for control characters.
+pub(crate) fn parse_display_name(text: &str) -> Result<Option<String>> {
+    let name = text.trim();
+    // These change the direction of the text that follows the name. Source: Unicode Standard Annex #9 § 2.
+    let is_bidi_control =
+        |character: char| matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    if name.chars().count() > MAX_DISPLAY_NAME_CHARS
+        || name.contains(char::is_control)
+        || name.contains(is_bidi_control)
+    {
+        let rule = format!("at most {MAX_DISPLAY_NAME_CHARS} characters, without control characters");
+        return Err(Error::invalid(format!("display_name: expected {rule}")));
+    }
+    Ok((!name.is_empty()).then(|| name.to_owned()))
 }
 
 fn check_email_format(email: &str) -> Result<()> {

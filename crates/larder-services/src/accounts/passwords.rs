@@ -36,8 +36,8 @@ pub struct NewPassword {
 }
 
 impl Accounts {
-    /// Returns the caller if the password is correct and the user can log in. Takes the same time for any
-    /// name, so that timing does not reveal which users exist.
+    /// Returns the caller if the password is correct and the user can log in. Ignores the case of the name.
+    /// Takes the same time for any name, so that timing does not reveal which users exist.
     ///
     /// If the user has a second factor, the returned caller has no access until it has passed
     /// [`crate::Logins::verify_code`].
@@ -45,7 +45,7 @@ impl Accounts {
     /// # Errors
     /// `Corrupt` for a damaged account; catalog errors.
     pub fn verify(&self, name: &str, password: &str) -> Result<Option<Caller>> {
-        let found = self.records.account(name)?.map(|stored| stored.record);
+        let found = self.records.account_ignoring_case(name)?.map(|stored| stored.record);
         let active = found.filter(|account| account.state == AccountState::Active);
         let hash = active.as_ref().map_or(DUMMY_HASH, |account| account.password_hash.as_str());
         let is_correct = verify_password(password, hash)?;
@@ -56,13 +56,18 @@ impl Accounts {
     /// `wrong-password`. An unknown name is not recorded, because it may be a password that was typed into
     /// the wrong field. An error is only logged.
     pub fn audit_failed_login(&self, name: &str, client: &Arc<RequestClient>, reason: &'static str) {
-        match self.records.account(name) {
+        match self.records.account_ignoring_case(name) {
             Ok(Some(found)) => {
                 // `verify` rejects an inactive account whatever the password, so report the account's state
                 // as the reason.
                 let is_inactive = found.record.state != AccountState::Active;
                 let reason = if is_inactive { "user-disabled" } else { reason };
-                self.record_password_event(anonymous_event("log-in-failed", name, client, reason));
+                self.record_password_event(anonymous_event(
+                    "log-in-failed",
+                    &found.record.name,
+                    client,
+                    reason,
+                ));
             }
             Ok(None) => {}
             Err(error) => tracing::debug!(%error, "cannot record failed login"),

@@ -239,7 +239,7 @@ impl Drives {
     pub fn by_name(&self) -> Result<Vec<(String, Arc<Drive>)>> {
         let mut drives = Vec::new();
         self.records.for_each(|Versioned { record: project, .. }: Versioned<ProjectRecord>| {
-            if project.purge_at.is_none() && !project.is_purged {
+            if project.purge_at.is_none() && !project.is_hidden() {
                 drives.push((project.name, self.open(project.number)?));
             }
             Ok(())

@@ -4,7 +4,7 @@
 //! has changed, so concurrent requests cannot use an invitation more often than allowed.
 
 use super::Invites;
-use crate::accounts::{home_event, new_account};
+use crate::accounts::{home_event, new_account, parse_display_name};
 use crate::callers::{Caller, Credentials, OPERATOR};
 use crate::passwords;
 use crate::records::{
@@ -26,6 +26,7 @@ pub struct AcceptedInvite {
 /// A request for a new account.
 pub struct SignUp {
     name: String,
+    display_name: Option<String>,
     password: String,
     client: Option<Arc<RequestClient>>,
     /// The password hash, computed only once even if the commit is retried.
@@ -36,7 +37,12 @@ impl SignUp {
     /// Creates a sign-up request. The name may contain letters, digits and `. _ - @`, up to 64 bytes, and the
     /// password must be 8 to 1024 bytes. `client` is recorded in the audit log.
     pub fn new(name: String, password: String, client: Option<Arc<RequestClient>>) -> Self {
-        Self { name, password, client, hash: OnceLock::new() }
+        Self { name, display_name: None, password, client, hash: OnceLock::new() }
+    }
+
+    /// Sets the name that other people see, which may have up to 64 characters.
+    pub fn with_display_name(self, display_name: Option<String>) -> Self {
+        Self { display_name, ..self }
     }
 
     fn hash(&self, random: fn(&mut [u8])) -> Result<String> {
@@ -121,8 +127,11 @@ impl Invites {
         let mut changes = RecordChanges::default();
         let quota_bytes = self.consume_use(&mut changes, &invite)?;
         self.accounts.check_signup_name(&request.name)?;
+        let display_name = parse_display_name(request.display_name.as_deref().unwrap_or_default())?;
         let hash = request.hash(self.random)?;
-        let account = Account { quota_bytes, ..new_account(&request.name, ServerRole::User, hash) };
+        let mut account =
+            Account { display_name, quota_bytes, ..new_account(&request.name, ServerRole::User, hash) };
+        self.projects.add_private(&mut changes, &mut account)?;
         self.accounts.insert_account(&mut changes, &account, None)?;
         let member = self.members.join(&mut changes, &mut project, &account.name, invite.record.role)?;
         changes.put(&project, Precondition::Version(version));

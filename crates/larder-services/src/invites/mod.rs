@@ -13,6 +13,7 @@ use crate::access::{Access, ProjectAction, authorize};
 use crate::accounts::Accounts;
 use crate::callers::{Caller, Callers, Credentials};
 use crate::members::Members;
+use crate::projects::Projects;
 use crate::records::{
     Account, AuditEvent, InviteRecord, Precondition, Prepared, ProjectRecord, REMOVAL_BATCH_SIZE,
     RecordChanges, RecordPage, Records, Token, UnknownFields, Versioned, project_range, unknown_project,
@@ -43,10 +44,16 @@ pub struct Invites {
     access: Arc<Access>,
     members: Arc<Members>,
     accounts: Arc<Accounts>,
+    projects: Arc<Projects>,
 }
 
 impl Invites {
-    pub(crate) fn new(deps: &SharedDeps, members: &Arc<Members>, accounts: &Arc<Accounts>) -> Arc<Self> {
+    pub(crate) fn new(
+        deps: &SharedDeps,
+        members: &Arc<Members>,
+        accounts: &Arc<Accounts>,
+        projects: &Arc<Projects>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             records: deps.records.clone(),
             home: deps.home.clone(),
@@ -56,6 +63,7 @@ impl Invites {
             access: deps.access.clone(),
             members: members.clone(),
             accounts: accounts.clone(),
+            projects: projects.clone(),
         })
     }
 

@@ -2,7 +2,7 @@
 //! two of the user's projects get the same name.
 
 use super::{Stored, UnknownFields};
-use larder_core::Timestamp;
+use larder_core::{ProjectNumber, Timestamp};
 use larder_rest_proto::{AccountState, ServerRole};
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
@@ -41,6 +41,12 @@ pub struct LinkedIdentity {
 pub struct Account {
     /// The name, which is the key of the record.
     pub name: String,
+    /// The name that other people see, if the user has chosen one. It need not be unique.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub display_name: Option<String>,
+    /// The private project that was created for the user. It may have been shared or deleted since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) private_project: Option<ProjectNumber>,
     /// The role on the whole server.
     pub server_role: ServerRole,
     /// The argon2 hash of the password, in the PHC format.
@@ -96,6 +102,11 @@ impl Account {
     /// subject together may exceed the maximum key length.
     pub(crate) fn identity_key(issuer: &str, subject: &str) -> Vec<u8> {
         blake3::hash(&[issuer.as_bytes(), &[0], subject.as_bytes()].concat()).as_bytes().to_vec()
+    }
+
+    /// Returns the display name, or the user name if there is none.
+    pub fn shown_name(&self) -> &str {
+        self.display_name.as_deref().unwrap_or(&self.name)
     }
 
     /// Returns true for an admin who can log in.

@@ -110,13 +110,13 @@ impl RecordChanges {
     }
 
     /// Restricts change notifications to one project, because a commit writes to a single change feed. If a
-    /// new user joins both `home` and another project, the other project is notified.
+    /// new user joins a project, that project is notified instead of the user's new private project.
     fn notify_one_project(&mut self) {
         let notified_project = |op: &Op| match op {
             Op::Put(record) => record.feed_project,
             _ => None,
         };
-        let project = self.ops.iter().filter_map(notified_project).max();
+        let project = self.ops.iter().filter_map(notified_project).min();
         for op in &mut self.ops {
             if let Op::Put(record) = op
                 && record.feed_project != project

@@ -4,10 +4,13 @@ use super::{Account, LastUse, MemberRecord, ProjectRecord, Records, Token, Trans
 use larder_core::{Error, ErrorCode, ProjectNumber, Result};
 use larder_policy::transfer::TransferState;
 use larder_rest_proto::AccountState;
-use larder_store::catalog::{MAX_RECORDS_PER_PAGE, RecordRange};
+use larder_store::catalog::{MAX_RECORDS_PER_PAGE, RecordRange, RecordScan, RecordTable};
 
 /// Maximum length of a user name, in bytes.
 pub(crate) const MAX_USER_NAME_BYTES: usize = 64;
+/// Maximum number of accounts that are searched for a name in another case. Any further users have to type
+/// their name exactly.
+const MAX_SEARCHED_ACCOUNTS: usize = 10_000;
 
 impl Records {
     /// Returns the account of a user.
@@ -25,6 +28,31 @@ impl Records {
             return Ok(None);
         }
         self.find(name.as_bytes())
+    }
+
+    /// Like `account`, for a name that a person has typed in any case. An exact match takes precedence,
+    /// because older drives may have names that differ only in case.
+    pub(crate) fn account_ignoring_case(&self, typed: &str) -> Result<Option<Versioned<Account>>> {
+        // Search even if there is an exact match, so that timing does not reveal which names exist.
+        let lowercase = typed.to_lowercase();
+        let scan = RecordScan { table: RecordTable::Accounts, index: None, range: RecordRange::All };
+        let mut similar = String::new();
+        for record in self.scan_raw(scan, MAX_RECORDS_PER_PAGE).take(MAX_SEARCHED_ACCOUNTS) {
+            let key = record?.key;
+            let name = String::from_utf8_lossy(&key);
+            if name.to_lowercase() == lowercase {
+                similar = name.into_owned();
+            }
+        }
+        match self.account(typed)? {
+            Some(exact) => Ok(Some(exact)),
+            None => self.account(&similar),
+        }
+    }
+
+    /// Returns the stored spelling of a user name that was typed in any case, or `typed` for an unknown user.
+    pub(crate) fn user_name(&self, typed: &str) -> Result<String> {
+        Ok(self.account_ignoring_case(typed)?.map_or_else(|| typed.to_owned(), |stored| stored.record.name))
     }
 
     /// Returns the account of a user who is being removed. Returns `None` once the removal has finished, even

@@ -37,6 +37,7 @@ pub(crate) use larder_rest_proto::{
 };
 pub(crate) use lookups::{MAX_USER_NAME_BYTES, project_range, unknown_project, unknown_user};
 pub use passkey::Passkey;
+pub(crate) use project::SplitSource;
 pub use project::{FormerRetention, MemberRecord, ProjectRecord};
 pub(crate) use schedule::truncate_outcome;
 pub use schedule::{FolderPair, LastRun, Schedule, ScheduledRun, ScheduledTask};
@@ -264,10 +265,15 @@ impl Records {
         batch_size: usize,
     ) -> impl Iterator<Item = Result<Versioned<T>>> {
         let scan = RecordScan { table: T::TABLE, index, range };
+        self.scan_raw(scan, batch_size).map(|found| decode_record(found?))
+    }
+
+    /// Like `scan`, but does not decode the records.
+    fn scan_raw(&self, scan: RecordScan, batch_size: usize) -> impl Iterator<Item = Result<VersionedRecord>> {
         let found = paginate(move |last: Option<&(RecordCursor, VersionedRecord)>| {
             self.catalog.versioned_records_page(&scan, last.map(|(cursor, _)| cursor), batch_size)
         });
-        found.map(|found| decode_record(found?.1))
+        found.map(|found| found.map(|(_, record)| record))
     }
 
     /// Returns all records in a range. Only use this for ranges of bounded size.

@@ -2,7 +2,7 @@
 //! separate catalog.
 
 use super::{Stored, UnknownFields, sortable_time};
-use larder_core::{ProjectNumber, Role, Timestamp};
+use larder_core::{NodeId, ProjectNumber, Role, Timestamp};
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
 
@@ -16,8 +16,8 @@ pub struct ProjectRecord {
     pub id: String,
     /// The project name.
     pub name: String,
-    /// The owner whose quota the project's files count against. `None` for `home`. Also `None` if the payer
-    /// was removed and no other owner has taken over yet.
+    /// The owner whose quota the project's files count against. `None` for `home` and projects split from
+    /// it. Also `None` if the payer was removed and no other owner has taken over yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub payer: Option<String>,
     /// The project's quota in bytes.
@@ -42,9 +42,22 @@ pub struct ProjectRecord {
     /// True once its purge has begun, so that it cannot be restored.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_purged: bool,
+    /// The user for whom this was created as a private project.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) created_for: Option<String>,
+    /// The folder that is being turned into this project. The project is hidden until that is finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) split_from: Option<SplitSource>,
     /// Fields that this release does not know.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
+}
+
+/// A folder that is being turned into a project.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SplitSource {
+    pub(crate) project: ProjectNumber,
+    pub(crate) folder: NodeId,
 }
 
 /// The former retention of a project's history, which applies until a shorter one takes effect.
@@ -104,8 +117,20 @@ impl ProjectRecord {
             members: 0,
             purge_at: None,
             is_purged: false,
+            created_for: None,
+            split_from: None,
             unknown_fields: UnknownFields::new(),
         }
+    }
+
+    /// Returns true for a user's private project, unless it has been shared or given to someone else.
+    pub fn is_private(&self) -> bool {
+        self.created_for.is_some() && self.created_for == self.payer && self.members == 1
+    }
+
+    /// Returns true if no caller may see the project, because it is being purged or is not complete yet.
+    pub(crate) fn is_hidden(&self) -> bool {
+        self.is_purged || self.split_from.is_some()
     }
 
     /// Returns the key of the record of a project.

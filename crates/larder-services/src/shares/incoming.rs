@@ -8,8 +8,8 @@
 //! kept only in memory, because visitors cannot restart the server.
 
 use super::ShareLinks;
-use crate::records::{GuardRecord, RecordChanges, ShareLink, Stored};
-use larder_core::{Error, ErrorCode, ErrorKind, ErrorParams, Name, NodeId, Result};
+use crate::records::{GuardRecord, Precondition, RecordChanges, ShareLink, Stored};
+use larder_core::{Error, ErrorCode, ErrorKind, ErrorParams, Name, NodeId, ProjectNumber, Result};
 use larder_drive::{Actor, Drive, FinalizedUpload, WriteTarget};
 use larder_store::{Durability, Op};
 
@@ -144,6 +144,21 @@ impl ShareLinks {
         let published = records.guard(&byte_counter(link))?.record.count;
         let received = self.received.lock().get(&link.id).map_or(0, |received| received.bytes);
         Ok(byte_limit(link).saturating_sub(published).min(receive_limit(link).saturating_sub(received)))
+    }
+
+    /// Copies the counters of a link into the project that it is about to move to.
+    pub(super) fn copy_counters(&self, link: &ShareLink, to: ProjectNumber) -> Result<()> {
+        if !link.kind.allows_upload() {
+            return Ok(());
+        }
+        let old = self.records.with_catalog(self.drives.open(link.project)?.shared_catalog());
+        let mut changes = RecordChanges::default();
+        for counter in [file_counter(link), byte_counter(link)] {
+            changes.put(&old.guard(&counter)?.record, Precondition::Any);
+        }
+        self.records
+            .with_catalog(self.drives.open(to)?.shared_catalog())
+            .commit_with(changes, Durability::Process)
     }
 
     /// Removes the counters of a link that was removed.

@@ -23,7 +23,7 @@ use crate::records::{
 };
 use crate::secrets_key::SecretsKey;
 use crate::{SharedDeps, passwords, retry};
-use larder_core::{DrivePath, Error, NodeKind, ProjectNumber, Result, Timestamp};
+use larder_core::{DrivePath, Error, Node, NodeId, NodeKind, ProjectNumber, Result, Timestamp};
 use larder_drive::{Clock, Drive, KeyedLocks};
 use larder_rest_proto::{NewShare, time};
 use larder_store::catalog::RecordRange;
@@ -227,6 +227,48 @@ impl ShareLinks {
     /// `Corrupt` for a damaged record; catalog errors.
     pub(crate) fn remove_for_project(&self, project: ProjectNumber) -> Result<()> {
         self.remove_range(project, &project_range(project))
+    }
+
+    /// Moves links to the project `to`, if `find_copy` returns a copy of their target there. The caller must
+    /// make the change durable.
+    ///
+    /// # Errors
+    /// `Conflict` if a link was changed concurrently, in which case a retry moves the rest; catalog errors.
+    pub(crate) fn move_to_project(
+        &self,
+        from: ProjectNumber,
+        to: ProjectNumber,
+        find_copy: impl Fn(NodeId) -> Result<Option<Node>>,
+    ) -> Result<()> {
+        let links: Vec<Versioned<ShareLink>> =
+            self.records.all(Some(ShareLink::BY_CREATOR), &project_range(from))?;
+        let old_catalog = self.drives.open(from)?.shared_catalog();
+        let new_catalog = self.drives.open(to)?.shared_catalog();
+        for Versioned { version, record: link } in links {
+            let Some(copy) = find_copy(link.current_node(&*old_catalog)?)? else { continue };
+            self.copy_counters(&link, to)?;
+            let mut moved = ShareLink { project: to, node: copy.id, ..link.clone() };
+            if let Some(shared_version) = link.parcel_version {
+                // No node has version 0, so a file that was changed after it was shared is still not deleted.
+                let is_unchanged = old_catalog.node(link.node)?.version == shared_version;
+                moved.parcel_version = Some(if is_unchanged { copy.version } else { 0 });
+            } else {
+                let (document, ops) = documents::track(&*new_catalog, &copy)?;
+                if !ops.is_empty() {
+                    new_catalog.commit(Commit::new(self.clock.now(), ops, Durability::Process))?;
+                }
+                moved.node = document;
+            }
+            let mut changes = RecordChanges::default();
+            changes.put(&moved, Precondition::Version(version));
+            for (project, change) in [(from, -1), (to, 1)] {
+                let guard = self.records.guard(&guard_name(project))?;
+                changes.set_count(&guard, guard.record.count.saturating_add_signed(change));
+            }
+            self.records.commit_with(changes, Durability::Process)?;
+            self.remove_counters(&link);
+        }
+        Ok(())
     }
 
     fn remove_range(&self, project: ProjectNumber, range: &RecordRange) -> Result<()> {

@@ -192,7 +192,8 @@ fn strangers_cannot_add_users_without_an_invitation() {
         status == 403
     });
     let rejected_project = rejected_project.expect("there is a limit");
-    assert_eq!(services.projects().list(&ann, true, None, 1000).expect("they are readable").items.len(), 99);
+    // Her private project and the first shared one count toward the limit of 100, too.
+    assert_eq!(services.projects().list(&ann, true, None, 1000).expect("they are readable").items.len(), 98);
     // Ann can still get new projects, and can leave all of Bob's.
     add_project(&services, &ann, "own");
     services.projects().restore(&bob, &rejected_project).expect("owners are allowed");

@@ -234,7 +234,7 @@ fn invalid_users_are_rejected() {
     add_named("ann", PASSWORD).expect("the user is added");
     assert_eq!(error_kind(add_named("ann", PASSWORD)), ErrorKind::Exists);
     assert_eq!(names(&services), ["ann"]);
-    for unknown in ["", "Ann", "an", "ann\0", &"x".repeat(300)] {
+    for unknown in ["", "an", "ann\0", &"x".repeat(300)] {
         assert!(log_in(&services, unknown).is_none(), "{unknown}");
     }
 }

@@ -105,7 +105,7 @@ fn sole_owner_of_a_project_cannot_be_removed() {
     services.projects().delete(&ann, &photos).expect("an owner may delete it");
     set_role(&services, &ann, &work, "ben", Role::Owner).expect("an owner is added");
     services.remove_user(&operator(), "ann").expect("each project in use has another owner");
-    assert_eq!(names(&services, &ben), ["music", "work"]);
+    assert_eq!(names(&services, &ben), ["music", "private", "work"]);
     // An admin can give the deleted project a new owner.
     services.projects().restore(&operator(), &photos).expect("an admin may restore it");
     set_role(&services, &operator(), &photos, "ben", Role::Owner).expect("an admin may add members");
@@ -128,7 +128,7 @@ fn each_member_has_their_own_project_names() {
         set_role(&services, &ben, &other, "ann", Role::Viewer).expect("the member is added").label,
         "Photos 2"
     );
-    assert_eq!(names(&services, &ann), ["Photos 2", "photos"]);
+    assert_eq!(names(&services, &ann), ["Photos 2", "photos", "private"]);
     for (name, id) in [("photos", &own), ("Photos 2", &other), (&own[..], &own), (&other[..], &other)] {
         assert_eq!(
             &services.access().open_project(&ann, name, ProjectAction::Read).expect("she has access").id,
@@ -161,14 +161,14 @@ fn each_member_has_their_own_project_names() {
     let before = current();
     rename(&before, "pictures").expect("owners are allowed");
     assert_eq!(error_kind(rename(&before, "x")), ErrorKind::Conflict);
-    assert_eq!(names(&services, &ben), ["pictures"]);
+    assert_eq!(names(&services, &ben), ["pictures", "private"]);
     assert_eq!(
         set_role(&services, &ben, &other, "cat", Role::Viewer).expect("the member is added").label,
         "pictures"
     );
     rename(&current(), "Pictures").expect("only the case differs");
-    assert_eq!(names(&services, &ben), ["Pictures"]);
-    assert_eq!(names(&services, &ann), ["Photos 2", "photos"]);
+    assert_eq!(names(&services, &ben), ["Pictures", "private"]);
+    assert_eq!(names(&services, &ann), ["Photos 2", "photos", "private"]);
 }
 
 #[test]
@@ -265,15 +265,9 @@ fn hidden_and_missing_projects_return_the_same_error() {
     assert_eq!(errors("work"), unknown_errors);
     services.projects().delete(&ann, &project).expect("owners are allowed");
     assert_eq!(errors(&project), unknown_errors);
-    assert_eq!(names(&services, &eve), [""; 0]);
-    assert!(
-        services
-            .projects()
-            .list(&eve, false, None, 1000)
-            .expect("the projects are readable")
-            .items
-            .is_empty()
-    );
+    assert_eq!(names(&services, &eve), ["private"]);
+    let listed = services.projects().list(&eve, false, None, 1000).expect("the projects are readable").items;
+    assert_eq!(listed.iter().map(|info| info.name.as_str()).collect::<Vec<_>>(), ["private"]);
 }
 
 #[test]
@@ -282,7 +276,7 @@ fn response_time_does_not_reveal_hidden_projects() {
     let [ann, eve] = users(&services, ["ann", "eve"]);
     let project = add_project(&services, &ann, "work").id;
     add_project(&services, &eve, "own");
-    assert_eq!(names(&services, &eve), ["own"]);
+    assert_eq!(names(&services, &eve), ["own", "private"]);
     // No project record is read, so the response takes no longer than for a project that does not exist.
     store.faults.fail(StoreCall::Read, 0, u64::MAX, ErrorKind::Corrupt);
     for name in [&project[..], "work", "nothing"] {
@@ -412,9 +406,9 @@ fn leaving_a_project_revokes_its_tokens() {
         })
     };
     let text = |text: &str| Some(text.to_owned());
-    assert_eq!(visible_per_token(), [text("work"), text("photos"), text("photos work")]);
+    assert_eq!(visible_per_token(), [text("work"), text("photos"), text("photos private work")]);
     services.members().remove(&ann, &work.id, "ben").expect("owners are allowed");
-    assert_eq!(visible_per_token(), [None, text("photos"), text("photos")]);
+    assert_eq!(visible_per_token(), [None, text("photos"), text("photos private")]);
     assert_eq!(services.tokens().count("ben").expect("the record is readable"), 2);
 }
 

@@ -5,11 +5,12 @@ use larder_core::{ErrorKind, Role};
 use larder_services::{Caller, ProjectAction, Services};
 
 /// Returns the names and ids of the projects that `caller` sees: the deleted ones if `is_deleted`, otherwise
-/// the active ones.
+/// the active ones. Omits the private project.
 fn visible(services: &Services, caller: &Caller, is_deleted: bool) -> Vec<(String, String)> {
     let page = services.projects().list(caller, is_deleted, None, 1000).expect("the projects are readable");
     let mut visible: Vec<_> =
         page.items.into_iter().map(|visible| (visible.name, visible.project.record.id)).collect();
+    visible.retain(|(name, _)| name != "private");
     visible.sort();
     visible
 }

@@ -46,6 +46,10 @@ fn root_entries(handle: &ProjectHandle) -> Vec<String> {
     entries.iter().map(|entry| entry.name.to_string()).collect()
 }
 
+fn private_id(services: &Services, caller: &Caller) -> String {
+    services.projects().info(caller, "private").expect("every user has one").project.record.id
+}
+
 #[test]
 fn each_project_has_its_own_drive() {
     let store = Store::new();
@@ -86,7 +90,7 @@ fn cached_request_reads_no_records() {
     let request = || -> Result<Option<ProjectHandle>> {
         let caller = services.callers().token_caller(&secret)?.expect("the token is known");
         assert!(services.access().still_permits(&caller, project.number, ProjectAction::Write));
-        assert_eq!(services.access().visible_projects(&caller)?.len(), 1);
+        assert_eq!(services.access().visible_projects(&caller)?.len(), 2);
         services.access().try_open_project(&caller, "work", ProjectAction::Write)
     };
     assert!(request().expect("she has access").is_none(), "the drive is not open yet");
@@ -120,10 +124,8 @@ fn a_deleted_project_can_be_restored_for_30_days() {
         error_kind(services.access().open_project(&ann, &project, ProjectAction::Read)),
         ErrorKind::NotFound
     );
-    assert!(
-        services.access().visible_projects(&ann).expect("the projects are readable").is_empty()
-            && listed(&services, &ann, false).is_empty()
-    );
+    assert_eq!(services.access().visible_projects(&ann).expect("the projects are readable").len(), 1);
+    assert_eq!(ids(&listed(&services, &ann, false)), [private_id(&services, &ann)]);
     assert_eq!(ids(&listed(&services, &ann, true)), [&project[..]]);
 
     assert_eq!(error_kind(services.projects().restore(&ben, "work")), ErrorKind::Denied);
@@ -229,9 +231,9 @@ fn purge_removes_all_keys() {
     assert_eq!(error_kind(services.projects().restore(&ann, &work.id)), ErrorKind::NotFound);
     assert_eq!(error_kind(services.projects().restore(&operator(), &work.id)), ErrorKind::NotFound);
     assert!(listed(&services, &operator(), true).is_empty() && listed(&services, &ann, true).is_empty());
-    assert_eq!(services.records().guard("projects").expect("the record is readable").record.count, 2);
+    assert_eq!(services.records().guard("projects").expect("the record is readable").record.count, 3);
     services.sweep().expect("the purge finishes");
-    assert_eq!(services.records().guard("projects").expect("the record is readable").record.count, 1);
+    assert_eq!(services.records().guard("projects").expect("the record is readable").record.count, 2);
     assert_eq!(count_keys(work.number), 0);
     assert!(count_keys(photos.number) > 0);
 
@@ -339,7 +341,8 @@ fn admins_see_projects_but_not_their_files() {
     let added = services.accounts().add(&operator(), user("eve", ServerRole::Admin, None));
     added.and_then(|added| added.commit()).expect("the user is added");
     let eve = log_in(&services, "eve").expect("the password is right");
-    assert_eq!(ids(&listed(&services, &eve, false)), [HOME, &project[..]]);
+    let [anns, eves] = [&ann, &eve].map(|user| private_id(&services, user));
+    assert_eq!(ids(&listed(&services, &eve, false)), [HOME, &anns[..], &project[..], &eves[..]]);
     let info = services.projects().info(&eve, &project).expect("an admin sees it");
     assert_eq!((&info.name[..], info.role), ("work", None));
     assert_eq!(
@@ -378,5 +381,5 @@ fn invalid_projects_are_rejected() {
         assert_eq!(error_kind(services.projects().add(&caller, new_project("work"))), ErrorKind::Denied);
     }
     assert_eq!(error_kind(services.projects().add(&operator(), new_project("work"))), ErrorKind::NotFound);
-    assert!(listed(&services, &ann, false).is_empty());
+    assert_eq!(ids(&listed(&services, &ann, false)), [private_id(&services, &ann)]);
 }

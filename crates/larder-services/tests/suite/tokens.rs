@@ -276,7 +276,7 @@ fn invalid_tokens_are_rejected() {
             "{name:?}"
         );
     }
-    let elsewhere = NewToken { only_project: Some(ProjectNumber(1)), ..NewToken::device("x") };
+    let elsewhere = NewToken { only_project: Some(ProjectNumber(2)), ..NewToken::device("x") };
     assert_eq!(error_kind(services.tokens().create(&ann, elsewhere)), ErrorKind::NotFound);
     assert_eq!(
         error_kind(services.tokens().create(&Caller::operator("ben"), NewToken::device("x"))),

@@ -50,6 +50,7 @@ impl Fixture {
             password: Some("long enough".to_owned()),
             server_role: Some(ServerRole::User),
             role: Some(home_role),
+            display_name: None,
             email: None,
             quota: None,
         };

@@ -67,7 +67,7 @@ const NON_CREATING_ENDPOINTS: &[&str] = &[
 ];
 
 /// Returns one request for each endpoint that creates something, as a user, a path and a body.
-fn creations(world: &World) -> [(&'static str, &'static str, Value); 13] {
+fn creations(world: &World) -> [(&'static str, &'static str, Value); 14] {
     [
         ("ann", "/api/auth/passkeys", sessions::new_passkey(world)),
         ("ann", "/api/users", json!({ "name": "fay", "password": "long enough" })),
@@ -77,6 +77,7 @@ fn creations(world: &World) -> [(&'static str, &'static str, Value); 13] {
         ("ann", "/api/projects/{project}/members", json!({ "user": "fay", "role": "viewer" })),
         ("ann", "/api/projects/{project}/invites", json!({ "role": "viewer" })),
         ("ann", "/api/projects/{project}/shares", json!({ "path": "shared" })),
+        ("ann", "/api/projects/{project}/split", json!({ "path": "shared" })),
         ("vic", "/api/invites/{token}/accept", Value::Null),
         ("ann", "/api/uploads", json!({ "file_name": "new", "total_size": 10 })),
         (

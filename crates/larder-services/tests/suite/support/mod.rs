@@ -98,6 +98,7 @@ pub fn user(name: &str, server_role: ServerRole, home_role: Option<Role>) -> New
         password: Some(PASSWORD.to_owned()),
         server_role: Some(server_role),
         role: home_role,
+        display_name: None,
         email: None,
         quota: None,
     }
@@ -121,7 +122,7 @@ pub fn sent_by(caller: Caller, name: &str) -> Caller {
     Caller { client: Some(Arc::new(client)), ..caller }
 }
 
-/// Adds users who are members of no project, and logs them in.
+/// Adds users who are members only of their private project, and logs them in.
 pub fn users<const N: usize>(services: &Services, names: [&str; N]) -> [Caller; N] {
     names.map(|name| {
         let added = services.accounts().add(&operator(), user(name, ServerRole::User, None));

@@ -74,6 +74,7 @@ fn numbered_parts_can_be_replaced_and_removed() {
         b"onenew!"
     );
     assert_eq!(error_kind(services.uploads().find_numbered(&ben, "17")), ErrorKind::NotFound);
+    services.projects().delete(&ben, "private").expect("it is the only project that he can write to");
     assert_eq!(error_kind(services.uploads().start_numbered(&ben, None, "17", 0)), ErrorKind::Denied);
     services.uploads().cancel(&ann, &id).expect("it is hers");
     assert_eq!(error_kind(services.uploads().find_numbered(&ann, "17")), ErrorKind::NotFound);

@@ -1,0 +1,231 @@
+//! Turns a folder into a project, so that it can have members of its own.
+//!
+//! No commit spans two projects, so a split has three steps:
+//!
+//! 1. Copy the folder's metadata into a new, hidden project.
+//! 2. Delete the folder if it is unchanged, and store a marker with the same commit. This decides the
+//!    outcome.
+//! 3. If the marker exists, carry over members, stars and share links, and reveal the project. Otherwise,
+//!    purge the project. This step is repeated after a crash.
+//!
+//! See `docs/decisions/0711-shared-folders-become-projects.md`.
+
+use crate::access::{ProjectAction, ProjectHandle};
+use crate::callers::{Caller, SERVER};
+use crate::projects::validate_name;
+use crate::records::{
+    AuditEvent, GuardRecord, MemberRecord, Precondition, ProjectRecord, RecordChanges, SplitSource, Stored,
+    Versioned, project_range, unknown_project,
+};
+use crate::{Services, retry};
+use larder_core::name::MAX_PATH_DEPTH;
+use larder_core::{
+    DrivePath, Error, ErrorKind, Node, NodeId, ProjectNumber, Result, Role, Stop, Timestamp, existing,
+};
+use larder_drive::{Actor, Drive, Frontend, NodeSnapshot};
+use larder_rest_proto::ProjectSplit;
+use larder_store::Durability;
+
+impl Services {
+    /// Turns a folder of `project` into a new project with the same members, payer and settings, and returns
+    /// its ID. No content is copied. Earlier versions stay in the history of `project`, with the deleted
+    /// folder.
+    ///
+    /// # Errors
+    /// - Errors from [`crate::authorize`], unless the caller may both manage and write to the project.
+    /// - `Denied` if the project has its own quota and the caller is not an admin, or if the server or a
+    ///   member has too many projects.
+    /// - `Conflict` if the folder changes in the meantime; `Locked` if a file in it is locked or being
+    ///   written.
+    /// - `Invalid` for the root or a bad name; `NotADirectory`; errors from [`Drive::fill_from`].
+    pub fn split_project(&self, caller: &Caller, project: &str, request: &ProjectSplit) -> Result<String> {
+        self.access.check(caller, project, ProjectAction::Manage)?;
+        caller.require_all_projects()?;
+        let handle = self.access.open_project(caller, project, ProjectAction::Write)?;
+        let _lock = self.split_locks.lock(&handle.number.to_string())?;
+        let path = DrivePath::from_text(&request.path)?;
+        let (_, folder_name) =
+            path.split().ok_or_else(|| Error::invalid("path: this is already a project"))?;
+        let name = validate_name(request.name.as_deref().unwrap_or(folder_name.to_string_lossy().trim()))?;
+        let folder = handle.drive.resolve(&path)?;
+        if !folder.is_folder() {
+            return Err(Error::new(ErrorKind::NotADirectory, format!("{path} is not a folder")));
+        }
+        let source = SplitSource { project: handle.number, folder: folder.id };
+        let location = (folder.parent, folder_name.clone());
+        // Keep the deleted folder until its links and stars have moved, even in a project without history.
+        let _pin = handle.drive.commits().pin_snapshot();
+        let snapshot = NodeSnapshot::new(&handle.drive, folder, location)?;
+        let new = retry(|| self.begin_split(caller, source, &name))?;
+        let moved = self.move_folder(caller, &handle, source.folder, &snapshot, new.number);
+        // The last step must run even if the request has been canceled.
+        let settled = Stop::new().scope(|| self.settle_split(caller, new.number));
+        moved.and(settled).map(|()| new.id)
+    }
+
+    /// Completes or rolls back the splits that were interrupted. One failure does not stop the others.
+    pub(crate) fn settle_splits(&self) -> Result<()> {
+        let mut outcome = Ok(());
+        self.records.for_each(|Versioned { record: project, .. }: Versioned<ProjectRecord>| {
+            if let Some(source) = project.split_from
+                && let Some(_lock) = self.split_locks.try_lock(&source.project.to_string())
+                && let Err(error) = self.settle_split(&Caller::operator(""), project.number)
+            {
+                outcome = Err(error);
+            }
+            Ok(())
+        })?;
+        outcome
+    }
+
+    /// Creates the hidden project. It has no payer or quota yet, so that the files are not counted twice.
+    fn begin_split(&self, caller: &Caller, source: SplitSource, name: &str) -> Result<ProjectRecord> {
+        // The new project gets the same quota, which doubles the space that an admin has granted.
+        if self.records.project(source.project)?.record.quota_bytes.is_some() && !caller.is_admin() {
+            return Err(Error::denied("only admins may split a project that has its own quota"));
+        }
+        let mut changes = RecordChanges::default();
+        let mut project = self.projects.allocate(&mut changes, name.to_owned())?;
+        project.split_from = Some(source);
+        for member in self.records.all::<MemberRecord>(None, &project_range(source.project))? {
+            self.access.check_can_add_without_invite(caller, &member.record.user)?;
+            self.access.available_label(&member.record.user, &project)?;
+        }
+        changes.put(&project, Precondition::Absent);
+        self.records.commit(changes).map(|()| project)
+    }
+
+    /// Copies the folder into the project `to`, and then replaces it with the marker.
+    fn move_folder(
+        &self,
+        caller: &Caller,
+        from: &ProjectHandle,
+        folder: NodeId,
+        snapshot: &NodeSnapshot<'_>,
+        to: ProjectNumber,
+    ) -> Result<()> {
+        let drive = self.drives.open(to)?;
+        let Node { uid, gid, .. } = drive.node(NodeId::ROOT)?;
+        // As in a restore, no file is lost, so the deletion must not raise a ransomware alert.
+        let actor = Actor {
+            device: caller.device(),
+            is_restoring: true,
+            ..Actor::new(Frontend::Api, uid, gid, &caller.user)
+        };
+        from.drive.locks().check(&actor, folder, true)?;
+        drive.fill_from(&actor, &from.drive, folder)?;
+        for action in [ProjectAction::Manage, ProjectAction::Write] {
+            if !self.access.still_permits(caller, from.number, action) {
+                return Err(unknown_project());
+            }
+        }
+        let mut changes = RecordChanges::default();
+        changes.put(&GuardRecord { name: marker_name(to), count: 1 }, Precondition::Any);
+        snapshot.remove_with(&actor, self.records.commit_parts(changes).1)
+    }
+
+    /// Reveals or purges a hidden project, depending on the marker. The caller must hold the split lock.
+    fn settle_split(&self, caller: &Caller, number: ProjectNumber) -> Result<()> {
+        let project = self.records.project(number)?;
+        let Some(source) = project.record.split_from else { return Ok(()) };
+        let from = self.drives.open(source.project)?;
+        let source_records = self.records.with_catalog(from.shared_catalog());
+        if source_records.guard(&marker_name(number))?.record.count == 0 {
+            return self.discard_split(project);
+        }
+        let to = self.drives.open(number)?;
+        let copy_of = |node: NodeId| find_copy(&from, source.folder, &to, node);
+        let actor = Actor::new(Frontend::Api, 0, 0, SERVER);
+        for member in self.records.all::<MemberRecord>(None, &project_range(source.project))? {
+            let MemberRecord { user, role, .. } = &member.record;
+            retry(|| self.carry_member(number, user, *role))?;
+            let mut ops = Vec::new();
+            for node in from.favorites().list(user)? {
+                if let Some(copy) = copy_of(node)?.filter(|copy| copy.id != NodeId::ROOT) {
+                    ops.extend(to.favorites().set_ops(user, copy.id, true)?);
+                }
+            }
+            if !ops.is_empty() {
+                to.commit(&actor, Vec::new(), ops, Durability::Process)?;
+            }
+        }
+        retry(|| self.shares.move_to_project(source.project, number, copy_of))?;
+        retry(|| self.reveal_split(caller, source.project, number))?;
+        self.drives.reload_settings(number)?;
+        let mut changes = RecordChanges::default();
+        changes.remove_unchecked(GuardRecord::TABLE, marker_name(number).into_bytes());
+        // A leftover marker is harmless, because project numbers are never reused.
+        let _ = source_records.commit_with(changes, Durability::Process);
+        Ok(())
+    }
+
+    /// Adds a member to the hidden project, unless that was done before or the user has been removed.
+    fn carry_member(&self, number: ProjectNumber, user: &str, role: Role) -> Result<()> {
+        let Some(account) = existing(self.records.user(user))? else { return Ok(()) };
+        if self.records.member(number, user)?.is_some() {
+            return Ok(());
+        }
+        let Versioned { version, record: mut project } = self.records.project(number)?;
+        // The limit on a user's projects was checked at the start, and must not fail the split now.
+        let label = self.access.label_for_joining(user, &project).unwrap_or_else(|_| project.id.clone());
+        project.update_counts(None, Some(role));
+        let mut changes = RecordChanges::default();
+        changes.put(&self.members.new_member(&project, user, role, label), Precondition::Absent);
+        changes.put(&account.record, Precondition::Version(account.version));
+        changes.put(&project, Precondition::Version(version));
+        self.records.commit_with(changes, Durability::Process)
+    }
+
+    /// Gives the hidden project the payer and settings of `source`, and makes it visible.
+    fn reveal_split(&self, caller: &Caller, source: ProjectNumber, number: ProjectNumber) -> Result<()> {
+        let source = self.records.project(source)?;
+        let ProjectRecord { payer, quota_bytes, history_days, member_peers, .. } = source.record.clone();
+        let Versioned { version, record: hidden } = self.records.project(number)?;
+        let mut project =
+            ProjectRecord { payer, quota_bytes, history_days, member_peers, split_from: None, ..hidden };
+        let mut changes = RecordChanges::default();
+        // The payer must be an owner, but may have changed since the members were carried over.
+        if let Some(payer) = &source.record.payer {
+            self.members.upsert(&mut changes, &mut project, &self.records.user(payer)?, Role::Owner)?;
+        }
+        changes.require_unchanged(&source);
+        changes.put(&project, Precondition::Version(version));
+        for (event, number) in [("project-split", source.record.number), ("project-added", number)] {
+            changes.audit(AuditEvent { project: Some(number), ..caller.audit_event(event, &project.id) });
+        }
+        self.records.commit(changes)
+    }
+
+    /// Purges a hidden project at once, so that failed splits cannot use up the server's project limit.
+    fn discard_split(&self, mut project: Versioned<ProjectRecord>) -> Result<()> {
+        // If the log has lost records, the marker may have been among them.
+        self.store.check_complete()?;
+        let number = project.record.number;
+        project.record.split_from = None;
+        project.record.purge_at = Some(Timestamp(0));
+        // The first call deletes the files, and the second one the record. Sweeps finish whatever is left.
+        self.purge(project)?;
+        existing(self.records.project(number))?.map_or(Ok(()), |project| self.purge(project))
+    }
+}
+
+/// Returns the name of the guard record in the source project that marks a folder as moved to project `to`.
+fn marker_name(to: ProjectNumber) -> String {
+    format!("split/{to}")
+}
+
+/// Returns the node in `to` that has the same path as `node` has below the deleted `folder`, if any.
+fn find_copy(from: &Drive, folder: NodeId, to: &Drive, mut node: NodeId) -> Result<Option<Node>> {
+    let mut names = Vec::new();
+    while node != folder {
+        match existing(from.catalog().node(node))? {
+            Some(Node { parent, name: Some(name), nlink: 1.., .. }) if names.len() < MAX_PATH_DEPTH => {
+                names.push(name);
+                node = parent;
+            }
+            _ => return Ok(None),
+        }
+    }
+    names.reverse();
+    existing(to.resolve(&DrivePath::from(names)))
+}

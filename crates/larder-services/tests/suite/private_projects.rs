@@ -1,0 +1,75 @@
+//! Tests when users get a private project, and what happens to it later.
+
+use crate::support::{PASSWORD, error_kind, log_in, operator, services, set_role, users};
+use larder_core::{ErrorKind, Role};
+use larder_services::{ADMIN, Caller, HOME, NewInvite, ProjectAction, Services, SignUp, UserChange};
+
+fn project_names(services: &Services, user: &str) -> Vec<String> {
+    let projects = services.access().visible_projects(&Caller::operator(user)).expect("they are readable");
+    projects.iter().map(|project| project.name.to_string()).collect()
+}
+
+#[test]
+fn every_user_who_may_store_files_gets_a_private_project() {
+    let (services, _) = services();
+    let [ann] = users(&services, ["ann"]);
+    assert_eq!(project_names(&services, "ann"), ["private"]);
+
+    services.accounts().ensure_admin(Some(PASSWORD.into())).expect("the admin is added");
+    let admin = log_in(&services, ADMIN).expect("the password is right");
+    for _ in 0..2 {
+        services.logins().begin_session(&admin).expect("the session begins");
+        assert_eq!(project_names(&services, ADMIN), [HOME, "private"]);
+    }
+
+    set_role(&services, &admin, HOME, "ann", Role::Owner).expect("she is added");
+    for (creator, name) in [(&admin, "ben"), (&ann, "guest")] {
+        let invite = services.invites().create(creator, HOME, &NewInvite::default());
+        let (_, secret) = invite.and_then(|invite| invite.commit()).expect("the invitation is created");
+        let request = SignUp::new(name.into(), PASSWORD.into(), None);
+        services
+            .invites()
+            .sign_up(&secret, &request)
+            .and_then(|new| new.commit())
+            .expect("the user is added");
+    }
+    assert_eq!(project_names(&services, "ben"), [HOME, "private"]);
+    assert_eq!(services.projects().private_project("guest").expect("it is readable"), None, "the quota is 0");
+    let logged_in = log_in(&services, "guest").expect("the password is right");
+    assert_eq!(error_kind(services.accounts().search(&logged_in, "a", None, 1)), ErrorKind::Denied);
+    let guest = services.records().user("guest").expect("the user exists");
+    let change = UserChange { quota: Some(Some(1)), ..UserChange::default() };
+    services.accounts().change(&admin, &guest, change).expect("the quota is set");
+    assert_eq!(project_names(&services, "guest"), [HOME, "private"]);
+}
+
+#[test]
+fn project_is_private_until_it_is_shared_or_deleted() {
+    let (services, _) = services();
+    let [ann, ben] = users(&services, ["ann", "ben"]);
+    let private = |user: &str| services.projects().private_project(user).expect("it is readable");
+    let id = private("ann").expect("she has one").id;
+    for other in [&ben, &operator()] {
+        assert_eq!(
+            error_kind(services.access().open_project(other, &id, ProjectAction::Read)),
+            ErrorKind::NotFound
+        );
+    }
+    services.projects().delete(&ben, "private").expect("owners are allowed");
+    set_role(&services, &ann, &id, "ben", Role::Viewer).expect("he is added");
+    assert_eq!([private("ann"), private("ben")], [None, None]);
+    assert_eq!(error_kind(services.remove_user(&operator(), "ann")), ErrorKind::Denied);
+}
+
+#[test]
+fn removing_a_user_deletes_the_private_project_but_an_admin_can_restore_it() {
+    let (services, _) = services();
+    let [ann] = users(&services, ["ann"]);
+    let id = services.projects().info(&ann, "private").expect("it exists").project.record.id;
+    services.remove_user(&operator(), "ann").expect("the project does not prevent it");
+    let deleted = services.projects().list(&operator(), true, None, 10).expect("they are readable").items;
+    assert_eq!(deleted.iter().map(|info| info.name.as_str()).collect::<Vec<_>>(), ["ann (private)"]);
+    services.projects().restore(&operator(), &id).expect("admins are allowed");
+    let [another_ann] = users(&services, ["ann"]);
+    assert_eq!(error_kind(services.projects().info(&another_ann, &id)), ErrorKind::NotFound);
+}
