@@ -3,7 +3,7 @@
 use crate::lookup_budget::LookupBudget;
 use crate::path::{FinalSymlink, Resolved, Tree, is_visible};
 use larder_core::{Name, Node, NodeId, NodeKind, Result, percent, stop};
-use larder_drive::{Drive, ListStart, SortBy, SortOrder};
+use larder_drive::{Drive, ListStart, SortOrder};
 use larder_store::DirEntry;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub(crate) struct Walk {
     root: NodeId,
     recursive: bool,
     shows_linked_folders: bool,
-    is_for_people: bool,
+    order: Option<SortOrder>,
     /// The encoded href of the current folder, with a slash at the end. The hrefs of the folders above are
     /// its prefixes.
     href: Vec<u8>,
@@ -45,7 +45,7 @@ struct OpenFolder {
     /// The length of this folder's href, which is a prefix of the walk's current href.
     href_len: usize,
     after: Option<Name>,
-    /// Takes the place of `after` in a walk [for people](Walk::for_people).
+    /// Takes the place of `after` in a [sorted](Walk::sorted) walk.
     cursor: Option<Vec<u8>>,
     /// Entries that were read and not yet returned.
     page: VecDeque<DirEntry>,
@@ -98,7 +98,7 @@ impl Walk {
             root: NodeId::ROOT,
             recursive,
             shows_linked_folders: true,
-            is_for_people: false,
+            order: None,
             href,
             open,
             next_folder: None,
@@ -111,10 +111,10 @@ impl Walk {
         Self { shows_linked_folders: false, ..self }
     }
 
-    /// Lists the folder as the web app does: folders first, names in natural order, and without Finder's
-    /// metadata files. Does not descend into subfolders, and works only on a server.
-    pub fn for_people(self) -> Self {
-        Self { is_for_people: true, recursive: false, ..self }
+    /// Lists the folder as the web app does: in `order`, with folders first, and without Finder's metadata
+    /// files. Does not descend into subfolders, and works only on a server.
+    pub fn sorted(self, order: SortOrder) -> Self {
+        Self { order: Some(order), recursive: false, ..self }
     }
 
     /// Confines symlinks to the folder `root`.
@@ -153,8 +153,7 @@ impl Walk {
                 self.href.truncate(self.open.last().map_or(0, |open| open.href_len));
                 continue;
             }
-            if self.is_for_people {
-                let order = SortOrder { by: SortBy::Name, is_descending: false };
+            if let Some(order) = self.order {
                 let start = open.cursor.as_deref().map_or(ListStart::First, ListStart::After);
                 let page = self.drive.listing().page(open.folder, order, start, open.page_size)?;
                 open.is_exhausted = page.next.is_none();

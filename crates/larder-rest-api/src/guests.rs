@@ -51,7 +51,7 @@ pub(crate) fn describe(call: &ApiCall) -> HandlerResult {
         if link.kind.allows_read() { Some(describer.with_total_size(&path, &target.node)?) } else { None };
     Ok(Reply::ok(&GuestLink {
         name: target.name.to_text().into_owned(),
-        by: link.creator.clone(),
+        by: call.services.accounts().display_name(&link.creator)?,
         expires: link.expires.map(time::rfc3339),
         entry,
         downloads: link.downloads_left,

@@ -197,7 +197,7 @@ pub struct Invitation {
     pub project: String,
     #[schema(schema_with = words::role)]
     pub role: Role,
-    /// The user who created the invitation, or `(operator)`.
+    /// The display name of the user who created the invitation, or `(operator)`.
     pub by: String,
     /// When the invitation expires.
     #[schema(format = DateTime)]

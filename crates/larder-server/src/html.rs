@@ -17,7 +17,7 @@ pub(crate) fn page(status: StatusCode, content: &str) -> Response {
 }
 
 /// A submitted form. See WHATWG URL § 5, application/x-www-form-urlencoded.
-pub(crate) struct SubmittedForm(String);
+pub(crate) struct SubmittedForm(pub(crate) String);
 
 impl SubmittedForm {
     /// Reads a form from a request body. Returns `None` if the body is too long or incomplete.

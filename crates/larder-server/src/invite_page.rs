@@ -69,12 +69,15 @@ async fn accept(
     let mut auth_result = Err(AuthError::Unknown);
     let name = form.field("name");
     if name.is_some() {
-        new_account_json = json!({ "name": name, "password": form.field("password") }).to_string();
+        let [display_name, password] = ["display_name", "password"].map(|field| form.field(field));
+        new_account_json =
+            json!({ "name": name, "display_name": display_name, "password": password }).to_string();
     } else {
         match log_in(form::parse_login(&form)).await {
             Ok(caller) => auth_result = Ok(Caller { client: Some(client_info.clone()), ..caller }),
             Err(rejection) => {
-                let show_again = |problem| render(&invitation, Some(&ApiResponse::rejected(problem)));
+                let show_again =
+                    |problem| render(&invitation, Some((&ApiResponse::rejected(problem), &form)));
                 return form::problem(&rejection).map_or_else(|| rejection_response(&rejection), show_again);
             }
         }
@@ -84,7 +87,7 @@ async fn accept(
         .call_api(call.extension(UnauthenticatedClient(client_info)), new_account_json, auth_result.clone())
         .await;
     if accepted.status != StatusCode::CREATED {
-        return render(&invitation, Some(&accepted));
+        return render(&invitation, Some((&accepted, &form)));
     }
     if let Some(user) = name {
         auth_result =
@@ -151,8 +154,10 @@ impl ApiResponse {
     }
 }
 
-/// Renders an invitation and its forms, with the error from a failed attempt to accept it, if any.
-fn render(invitation: &ApiResponse, rejection: Option<&ApiResponse>) -> Response {
+/// Renders an invitation and its forms, with the error and the names from a failed attempt, if any.
+fn render(invitation: &ApiResponse, attempt: Option<(&ApiResponse, &SubmittedForm)>) -> Response {
+    let (rejection, form) = attempt.unzip();
+    let entered = |field| escape_html(&form.and_then(|form| form.field(field)).unwrap_or_default());
     let problem =
         |response: &ApiResponse| format!("<p role=\"alert\">Error: {}</p>\n", response.text("detail"));
     if invitation.status != StatusCode::OK {
@@ -163,14 +168,16 @@ fn render(invitation: &ApiResponse, rejection: Option<&ApiResponse>) -> Response
         );
     }
     let [project, inviter, expires] = ["project", "by", "expires"].map(|field| invitation.text(field));
-    let inviter = if inviter == OPERATOR { "The operator of this server" } else { inviter.as_str() };
+    let greeting =
+        if inviter == OPERATOR { "You are invited".to_owned() } else { format!("{inviter} invites you") };
+    let sign_up =
+        format!(include_str!("invite.html"), display_name = entered("display_name"), name = entered("name"));
     let day = expires.split('T').next().unwrap_or_default();
     let permissions = invitation.permissions();
     let content = format!(
-        "<h1>{inviter} invites you to {project}</h1>\n<p>You can {permissions} there. The invitation \
-         expires on {day}.</p>\n{}{}{}",
+        "<h1>{greeting} to {project}</h1>\n<p>You can {permissions} there. The invitation \
+         expires on {day}.</p>\n{}{sign_up}{}",
         rejection.map(problem).unwrap_or_default(),
-        include_str!("invite.html"),
         form::html("Log in and join"),
     );
     page(rejection.map_or(StatusCode::OK, |rejection| rejection.status), &content)
@@ -200,10 +207,11 @@ mod tests {
         let body = json!({ "project": "<script>", "by": "\"eve\"", "expires": "2026-12-20T18:00:00Z" });
         let invitation = ApiResponse { status: StatusCode::OK, body, session_secret: None };
         let rejection = ApiResponse { status: StatusCode::CONFLICT, ..ApiResponse::rejected("<b>") };
-        let response = render(&invitation, Some(&rejection));
+        let form = SubmittedForm("display_name=Oma+%22Erna%22".to_owned());
+        let response = render(&invitation, Some((&rejection, &form)));
         assert_eq!(response.status(), StatusCode::CONFLICT);
         let page = text(response);
-        for expected in ["&lt;script&gt;", "&quot;eve&quot;", "&lt;b&gt;"] {
+        for expected in ["&lt;script&gt;", "&quot;eve&quot;", "&lt;b&gt;", "Oma &quot;Erna&quot;"] {
             assert!(page.contains(expected), "{expected}: {page}");
         }
         assert!(!page.contains("<script") && !page.contains("<b>"), "{page}");

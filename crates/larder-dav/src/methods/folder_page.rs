@@ -9,7 +9,7 @@ use crate::xml_writer::escape;
 use bytes::Bytes;
 use http::{Method, Response};
 use larder_core::{ByteSize, Name, Node, Result, Timestamp, name_text, percent};
-use larder_drive::{AvailabilityEstimator, Drive, LocalState};
+use larder_drive::{AvailabilityEstimator, Drive, LocalState, SortBy, SortOrder};
 use larder_http::pages::{PageKind, page_start};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,6 +18,9 @@ const EMPTY_ROW: &str = "<tr><td>This folder is empty.</td></tr>\n";
 const PAGE_END: &str = "</tbody></table></main></body></html>\n";
 /// The file extensions for which every server can generate thumbnails.
 const THUMBNAIL_EXTENSIONS: [&str; 5] = [".jpg", ".jpeg", ".png", ".webp", ".gif"];
+/// The default orders of the web app's list and gallery.
+const BY_NAME: SortOrder = SortOrder { by: SortBy::Name, is_descending: false };
+const NEWEST_FIRST: SortOrder = SortOrder { by: SortBy::TakenAt, is_descending: true };
 
 /// Who is viewing a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,11 +81,21 @@ pub(crate) fn parent_link(call: &DavCall) -> String {
 /// Returns the body of a folder's page: `head`, followed by the entries.
 pub(crate) fn entries(call: &DavCall, folder: &Node, head: Vec<u8>, audience: PageAudience) -> Body {
     let drive = call.service.drive.clone();
-    let walk =
-        Walk::new(drive.clone(), folder.id, href(call, &call.url), false).confined_to(call.service.root);
-    let walk = if audience == PageAudience::Members { walk } else { walk.for_people() };
+    let new_walk =
+        || Walk::new(drive.clone(), folder.id, href(call, &call.url), false).confined_to(call.service.root);
+    let walk = if audience == PageAudience::Members { new_walk() } else { new_walk().sorted(BY_NAME) };
+    let gallery = Some(new_walk().sorted(NEWEST_FIRST));
     let estimator = AvailabilityEstimator::default();
-    let page = Page { head: Some(head), is_empty: true, walk, drive, estimator, audience };
+    let page = Page {
+        head: Some(head),
+        is_empty: true,
+        has_photos: false,
+        walk,
+        gallery,
+        drive,
+        estimator,
+        audience,
+    };
     Body::stream(call.request_line(), call.queue.clone(), page, None)
 }
 
@@ -162,11 +175,14 @@ fn write_row(out: &mut Vec<u8>, href: &[u8], name: &str, details: [&str; 3]) {
 
 /// Writes a thumbnail that links to the percent-encoded `href`. The stylesheet arranges these rows side by
 /// side, after the other rows.
-fn write_thumbnail(out: &mut Vec<u8>, href: &[u8], name: &str) {
+fn write_thumbnail(out: &mut Vec<u8>, href: &[u8], name: &str, taken_at: Timestamp) {
     let href = String::from_utf8_lossy(href);
     let name = escape(name);
     let image = format!("<img src=\"{href}?thumb=256\" alt=\"\" loading=\"lazy\">");
-    let row = format!("<tr class=\"p\"><td><a href=\"{href}\">{image}{name}</a></td></tr>\n");
+    let time = time_element(taken_at);
+    let row = format!(
+        "<tr class=\"p\"><td><a href=\"{href}\">{image}{name}</a><br><small>{time}</small></td></tr>\n"
+    );
     out.extend_from_slice(row.as_bytes());
 }
 
@@ -181,7 +197,10 @@ fn time_element(time: Timestamp) -> String {
 struct Page {
     head: Option<Vec<u8>>,
     is_empty: bool,
+    has_photos: bool,
     walk: Walk,
+    /// The second pass over the folder, which lists only the photos. `None` once it has replaced `walk`.
+    gallery: Option<Walk>,
     drive: Arc<Drive>,
     estimator: AvailabilityEstimator,
     audience: PageAudience,
@@ -216,14 +235,20 @@ impl BatchSource for Page {
                             .iter()
                             .any(|extension| name.to_ascii_lowercase().ends_with(extension))
                     {
-                        write_thumbnail(&mut out, &href, &name);
-                    } else {
+                        self.has_photos = true;
+                        if self.gallery.is_none() {
+                            write_thumbnail(&mut out, &href, &name, self.drive.media().date(&node)?);
+                        }
+                    } else if self.gallery.is_some() {
                         write_row(&mut out, &href, &name, [&residency, &size, &time_element(node.mtime)]);
                     }
                     self.is_empty = false;
                 }
                 WalkStep::Hidden => {}
-                WalkStep::End => has_more = false,
+                WalkStep::End => match self.gallery.take() {
+                    Some(gallery) if self.has_photos => self.walk = gallery,
+                    _ => has_more = false,
+                },
             }
         }
         if !has_more {

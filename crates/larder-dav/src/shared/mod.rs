@@ -10,7 +10,7 @@ mod uploads;
 
 pub use uploads::{DropFolder, FilePublisher, UploadMeter};
 
-use crate::archive;
+use crate::archive::{self, RequestedArchive};
 use crate::body::Body;
 use crate::call::DavCall;
 use crate::failure::Failure;
@@ -22,16 +22,17 @@ use crate::xml_writer::escape;
 use crate::{DavSettings, RESPONSE_BYTES, Service, User};
 use http::header::{self, HeaderValue};
 use http::{Method, Response, StatusCode, Uri, request};
-use larder_core::{AccountCheck, Error, Name, Node, Role};
+use larder_core::{AccountCheck, DrivePath, Error, Name, Node, Role, percent};
 use larder_drive::{Audience, AvailabilityEstimator, Drive};
 use larder_http::pages::PageKind;
 use larder_http::{FairPool, UserQueue};
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
 
 /// The message shown to visitors when a file is temporarily unavailable. It deliberately omits the reason.
 const UNAVAILABLE_MESSAGE: &str = "this file is temporarily unavailable: try again later\n";
-/// The query that asks for a folder as an archive.
+/// The query that asks for a folder as an archive. `zip=a/b` selects only its entries `a` and `b`.
 const ARCHIVE_QUERY: &str = "zip";
 /// The form with which visitors upload files to a folder that they can browse.
 const UPLOAD_FORM: &str = "<form class=\"add\" method=\"post\" enctype=\"multipart/form-data\"><label>Add files \
@@ -117,7 +118,7 @@ impl ShareService {
     }
 
     async fn read(&self, head: request::Parts, shared: SharedNode) -> Result<Response<Body>, Failure> {
-        let is_archive = head.uri.query() == Some(ARCHIVE_QUERY);
+        let archive = requested_archive(head.uri.query().unwrap_or_default())?;
         let node = shared.node.clone();
         let form = if shared.upload_bytes_left > 0 { UPLOAD_FORM } else { "" };
         let audience = if shared.shows_thumbnails { PageAudience::Gallery } else { PageAudience::Visitors };
@@ -131,7 +132,7 @@ impl ShareService {
         let mut response = if node.is_file() {
             single_file(&call, &texts, node).await?
         } else {
-            self.serve_folder(&call, &texts, is_archive).await?
+            self.serve_folder(&call, &texts, archive).await?
         };
         if response.body().is_long() && !response.body().has_reservation() {
             let reservation = call.queue.reserve(RESPONSE_BYTES).await?;
@@ -145,7 +146,7 @@ impl ShareService {
         &self,
         call: &Arc<DavCall>,
         texts: &PageTexts,
-        is_archive: bool,
+        archive: Option<RequestedArchive>,
     ) -> Result<Response<Body>, Failure> {
         let found = match call.run_lookup(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await? {
             Resolved::Found(found) if found.node.is_file() => return content(call, found).await,
@@ -154,8 +155,8 @@ impl ShareService {
         };
         let names = path_names(call);
         let name = names.last().unwrap_or(&texts.name);
-        if is_archive {
-            return archive::response(call, &found.node, name, None).await;
+        if let Some(RequestedArchive { selection }) = archive {
+            return archive::response(call, &found.node, name, selection).await;
         }
         // Uploads always go into the shared folder itself, so subfolders get no form.
         let (parent_link, form) =
@@ -187,6 +188,22 @@ impl ShareService {
         call.head.uri = uri;
         Ok(Arc::new(call))
     }
+}
+
+/// Parses an [`ARCHIVE_QUERY`], and returns `None` for any other query.
+///
+/// # Errors
+/// `Invalid` or `NameTooLong` for a bad name.
+fn requested_archive(query: &str) -> Result<Option<RequestedArchive>, Error> {
+    let Some((ARCHIVE_QUERY, list)) = query.split_once('=') else {
+        return Ok((query == ARCHIVE_QUERY).then_some(RequestedArchive { selection: None }));
+    };
+    let mut names = BTreeSet::new();
+    for name in list.split('/') {
+        names.insert(Name::new(percent::decoded(name.as_bytes())?)?);
+    }
+    let paths = names.into_iter().map(|name| DrivePath::from(vec![name]));
+    Ok(Some(RequestedArchive { selection: Some(paths.collect()) }))
 }
 
 /// Returns the user name under which a link uses threads, memory and locks. It cannot collide with a real

@@ -305,3 +305,29 @@ fn archive_ranges_can_start_and_end_in_a_block_header() {
         }
     }
 }
+
+#[test]
+fn page_lists_entries_in_the_order_of_the_web_app() {
+    let server = server();
+    for (name, mtime) in [("a10", "1"), ("a9", "1"), ("._a9", "1"), ("1.jpg", "1000"), ("2.jpg", "2000")] {
+        assert_eq!(
+            server.send("PUT", &format!("/dav/home/d/{name}"), &[("X-OC-Mtime", mtime)], "x").status,
+            201
+        );
+    }
+    let page = share(&server, &server.node("d")).get("/s/secret/").text();
+    let links = page.split("<a href=\"/s/secret/").skip(1).filter_map(|rest| rest.split('"').next());
+    assert_eq!(Vec::from_iter(links), ["sub/", "%3Cb%3E.html", "a9", "a10", "%C3%BC", "2.jpg", "1.jpg"]);
+}
+
+#[test]
+fn archive_of_a_selection_stays_inside_the_folder() {
+    let server = server();
+    link(&server, "up", "../outside");
+    let share_server = share(&server, &server.node("d"));
+    let archive = share_server.get("/s/secret/sub?zip=small/sm%61ll");
+    assert_eq!(unpack(&archive.body), [("small".to_owned(), b"x".to_vec())]);
+    for (names, status) in [("..", 400), ("..%2Foutside", 400), ("", 400), ("%", 400), ("up", 404)] {
+        assert_eq!(share_server.get(&format!("/s/secret?zip={names}")).status, status, "{names}");
+    }
+}

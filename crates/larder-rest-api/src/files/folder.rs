@@ -153,7 +153,7 @@ pub(crate) fn list_below(
     let page = if at.is_some() || only_folders {
         let mut entries = read_all(drive, folder, at)?;
         entries.retain(|entry| !only_folders || entry.node.is_folder());
-        handle.drive.listing().page_of(&entries, order, start, page_request.limit())?
+        drive.listing().page_of(&entries, order, start, page_request.limit())?
     } else {
         drive.listing().page(folder, order, start, page_request.limit())?
     };

@@ -49,7 +49,8 @@ pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
 pub(crate) fn get(call: &ApiCall) -> HandlerResult {
     let (invite, project) = call.services.invites().invitation(call.param("token"))?;
     let larder_services::InviteRecord { role, creator, expires, .. } = invite;
-    Ok(Reply::ok(&Invitation { project, role, by: creator, expires: time::rfc3339(expires) }))
+    let by = call.services.accounts().display_name(&creator)?;
+    Ok(Reply::ok(&Invitation { project, role, by, expires: time::rfc3339(expires) }))
 }
 
 /// Accepts an invitation, either for the caller or for a new user who signs up with it.

@@ -155,10 +155,16 @@ impl Shares {
             return Ok(rejection_response(&rejection));
         }
         let queue = self.service.queue(&link.id);
-        let share_target = {
+        let (share_target, sender) = {
             let services = self.auth.services().clone();
             let link = link.clone();
-            queue.call(move || services.shares().open(&link)).await?
+            let open = move || {
+                Ok::<_, Error>((
+                    services.shares().open(&link)?,
+                    services.accounts().display_name(&link.creator)?,
+                ))
+            };
+            queue.call(open).await?
         };
         if link.password_hash.is_some() {
             match self.passwords.is_admitted(&link, request.headers(), client.address).await {
@@ -193,7 +199,7 @@ impl Shares {
             name,
             base_path: BasePath::from_request(request.extensions()).to_owned(),
             account_check,
-            description: describe_link(&link),
+            description: describe_link(&link, &sender),
             upload_bytes_left,
             // Links with a download limit show no thumbnails, because each thumbnail would count as a
             // download.
@@ -294,9 +300,9 @@ impl Shares {
 }
 
 /// Returns a sentence that says who shared the link and when it expires.
-fn describe_link(link: &ShareLink) -> String {
+fn describe_link(link: &ShareLink, sender: &str) -> String {
     let expiry = link.expires.map(|expiry| format!(" until {}", format_day(expiry))).unwrap_or_default();
-    format!("{} shares this with you{expiry}", link.creator)
+    format!("{sender} shares this with you{expiry}")
 }
 
 /// Returns true if the request is for the link's top-level page, rather than for something in it.
