@@ -55,6 +55,11 @@ fn files_are_used_in_a_browser() {
 }
 
 #[test]
+fn links_have_a_reachable_address_in_a_browser() {
+    check("address");
+}
+
+#[test]
 fn keyboard_navigation_works_in_a_browser() {
     check("keys");
 }

@@ -121,7 +121,7 @@ test("a login link works for one phone, and the page detects its use", async () 
   await page.getByRole("menuitem", { name: "Add a phone" }).click();
   await page.getByRole("button", { name: "Show a code" }).click();
   await page.getByRole("img", { name: "In the browser" }).waitFor();
-  assert.equal(await page.getByText("A phone cannot reach").count(), 0);
+  assert.equal(await page.getByText("only works on this computer").count(), 0);
   await assertAccessible(page);
   const link = await page.locator("code").innerText();
 
@@ -151,7 +151,7 @@ test("a login link works for one phone, and the page detects its use", async () 
 test("the page warns about a loopback URL, and logs in a Nextcloud app", async () => {
   const page = await browser.open(`${server.url}/phone`, { scheme: "dark" });
   await logIn(page, anna);
-  await page.getByText("A phone cannot reach 127.0.0.1").waitFor();
+  await page.getByText("127.0.0.1 only works on this computer").waitFor();
   await page.getByRole("button", { name: "Create app password" }).click();
   const code = page.getByRole("img", { name: "In the Nextcloud app" });
   const [, user, password, address] = /^nc:\/\/login\/user:(.*)&password:(.*)&server:(.*)$/.exec(

@@ -36,7 +36,7 @@ export async function startServerAt(host, ...options) {
     return firstLines(child);
   }
   const output = await start(`${host.address}:0`);
-  const url = output.match(new RegExp(`https?://${host.address}:\\d+`))[0];
+  const url = output.match(/https?:\/\/[^/]+/)[0];
   const password = output.match(/password (\S+)/)[1];
   const server = {
     url,

@@ -9,8 +9,10 @@ import { Icon, type IconName } from "../components/icon";
 import { attempt, showToast } from "../components/toasts";
 import { me } from "../session/session";
 import { featureTexts } from "../i18n";
+import { serverUrl } from "../sharing/address";
+import { AddressWarning } from "../sharing/address-warning";
 import "./add-device.css";
-import { loadTokens, createAppPassword, serverUrl, tokens } from "./devices";
+import { loadTokens, createAppPassword, tokens } from "./devices";
 
 /** How often to check whether the new device has logged in. */
 const POLL_MS = 3000;
@@ -19,10 +21,11 @@ const texts = () => featureTexts().devices.addDevice;
 
 export function AddDevice(props: { onClose: () => void }) {
   const webDav = `${serverUrl()}/dav/`;
-  const isPlainHttp = location.protocol === "http:";
+  const isPlainHttp = webDav.startsWith("http:");
   onCleanup(watchForNewDevices());
   return (
     <Dialog title={texts().title} onClose={props.onClose} isWide>
+      <AddressWarning />
       <div class="setup-options">
         <SetupOption icon="laptop" name={texts().linux} note={texts().linuxNote} isOpen>
           <p>{texts().linuxHow}</p>

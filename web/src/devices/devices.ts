@@ -1,16 +1,12 @@
 // Devices and app passwords, which access the user's files with a token instead of the password.
 
 import { createSignal } from "solid-js";
-import { basePath } from "../router";
 import { api } from "../api/client";
 import type { Device, Schemas, Token } from "../api/types";
 import { me } from "../session/session";
 
 const [tokens, setTokens] = createSignal<Token[]>();
 export { tokens };
-
-/** The URL that other applications use to reach this server. */
-export const serverUrl = () => location.origin + basePath;
 
 export async function loadTokens() {
   const query = { user: me()!.user, limit: 1000 };

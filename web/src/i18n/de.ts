@@ -867,9 +867,6 @@ export const features: FeatureTexts = {
     },
     page: {
       title: "Telefon hinzufügen",
-      local: (host) =>
-        `Ein Telefon erreicht ${host} nicht: Diese Adresse meint diesen Computer. Starte den Server mit ` +
-        "„larder up --listen 0.0.0.0“, und öffne diese Seite unter der Adresse, die er nennt.",
       browser: "In seinem Browser",
       browserNote: "Nichts zu installieren, kein Passwort zu tippen",
       show: "Code zeigen",
@@ -923,10 +920,6 @@ export const features: FeatureTexts = {
       command: "Befehl kopieren",
       copied: "Kopiert",
       share: "Teilen …",
-      local:
-        "Diese Adresse meint diesen Computer. Andere brauchen die, die „larder up --listen 0.0.0.0“ nennt.",
-      bare: (host) =>
-        `Telefone kennen den Namen „${host}“ oft nicht. Öffne Larder dafür über seine IP-Adresse.`,
       here: "Wer da ist",
       you: "du",
       guest: "Gast",
@@ -1142,6 +1135,12 @@ export const features: FeatureTexts = {
   },
 
   sharing: {
+    address: {
+      local: (host) =>
+        `Die Adresse ${host} funktioniert nur auf diesem Computer. Damit andere Personen und Geräte den Server erreichen, starte ihn neu mit:`,
+      bare: (host) =>
+        `Telefone kennen den Namen „${host}“ oft nicht. Öffne Larder über seine IP-Adresse, damit Links auch dort funktionieren.`,
+    },
     linkSettings: {
       uploadLimit: "Grenze für Uploads",
       can: "Sie können",

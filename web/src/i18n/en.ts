@@ -871,9 +871,6 @@ export const features = {
     },
     page: {
       title: "Add a phone",
-      local: (host: string) =>
-        `A phone cannot reach ${host}: that address only works on this computer. Start the server with ` +
-        "“larder up --listen 0.0.0.0” and open this page at the address it prints.",
       browser: "In the browser",
       browserNote: "Nothing to install, and no password to type",
       show: "Show a code",
@@ -924,10 +921,6 @@ export const features = {
       command: "Copy command",
       copied: "Copied",
       share: "Share …",
-      local:
-        "This address only works on this computer. Others need the one that “larder up --listen 0.0.0.0” prints.",
-      bare: (host: string) =>
-        `Phones may not recognize the name “${host}”. To send to a phone, open Larder by its IP address.`,
       here: "Who is here",
       you: "you",
       guest: "guest",
@@ -1143,6 +1136,12 @@ export const features = {
   },
 
   sharing: {
+    address: {
+      local: (host: string) =>
+        `The address ${host} only works on this computer. To let other people and devices in, restart the server with:`,
+      bare: (host: string) =>
+        `Phones may not recognize the name “${host}”. For links that work on them, open Larder by its IP address.`,
+    },
     linkSettings: {
       uploadLimit: "Upload limit",
       can: "They can",

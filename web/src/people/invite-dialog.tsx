@@ -1,7 +1,6 @@
 // Invites people to a project: existing users by name, and everyone else with a link.
 
 import { For, Show, createResource, createSignal } from "solid-js";
-import { basePath } from "../router";
 import { api } from "../api/client";
 import type { Project, Role } from "../api/types";
 import { copyToClipboard } from "../components/clipboard";
@@ -10,6 +9,8 @@ import { Field } from "../components/field";
 import { Icon } from "../components/icon";
 import { Select } from "../components/select";
 import { featureTexts } from "../i18n";
+import { absoluteUrl } from "../sharing/address";
+import { AddressWarning } from "../sharing/address-warning";
 import { roleOptions } from "./roles";
 
 const texts = () => featureTexts().people.inviteDialog;
@@ -48,7 +49,7 @@ export function InviteDialog(props: { project: Project; onClose: () => void }) {
     runWithStatus(async () => {
       const params = { project: props.project.id };
       const created = await api.post("/api/projects/{project}/invites", { params, body: { role: role() } });
-      const link = created.link.startsWith("/") ? location.origin + basePath + created.link : created.link;
+      const link = absoluteUrl(created.link);
       return (await copyToClipboard(link)) ? { text: texts().copied } : { text: texts().made, link };
     });
 
@@ -90,6 +91,7 @@ export function InviteDialog(props: { project: Project; onClose: () => void }) {
           <input class="input" readonly aria-label={texts().create} value={status()!.link} />
         </Show>
       </p>
+      <AddressWarning />
     </Dialog>
   );
 }

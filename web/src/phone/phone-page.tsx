@@ -3,14 +3,16 @@
 import { Show, createSignal, onCleanup } from "solid-js";
 import { Problem, api } from "../api/client";
 import type { Schemas } from "../api/types";
-import { createAppPassword, serverUrl } from "../devices/devices";
+import { createAppPassword } from "../devices/devices";
 import { Card } from "../components/card";
 import { CopyField } from "../components/copy-field";
 import { attempt } from "../components/toasts";
-import { me, server } from "../session/session";
-import QrCode, { isLoopbackUrl } from "../settings/qr";
+import { me } from "../session/session";
+import QrCode from "../settings/qr";
 import "../settings/settings.css";
 import { featureTexts } from "../i18n";
+import { serverUrl } from "../sharing/address";
+import { AddressWarning } from "../sharing/address-warning";
 import "./phone.css";
 
 /** How often to check whether the phone has logged in. */
@@ -19,20 +21,16 @@ const POLL_MS = 1500;
 const texts = () => featureTexts().phone.page;
 
 export default function PhonePage() {
-  const baseUrl = server()?.public_url ?? serverUrl();
-  const { hostname } = new URL(baseUrl);
   return (
     <>
       <header class="page-header">
         <h1>{texts().title}</h1>
       </header>
       <div class="body phone-page">
-        <Show when={isLoopbackUrl(baseUrl)}>
-          <p class="banner">{texts().local(hostname)}</p>
-        </Show>
+        <AddressWarning />
         <div class="cols">
-          <BrowserCard baseUrl={baseUrl} />
-          <AppCard baseUrl={baseUrl} />
+          <BrowserCard baseUrl={serverUrl()} />
+          <AppCard baseUrl={serverUrl()} />
         </div>
       </div>
     </>

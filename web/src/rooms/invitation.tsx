@@ -1,7 +1,6 @@
 // The room's code, link and QR code, and its list of participants.
 
 import { For, Show, createSignal } from "solid-js";
-import { basePath } from "../router";
 import { displayName } from "../files/paths";
 import { Card } from "../components/card";
 import { copyToClipboard } from "../components/clipboard";
@@ -11,9 +10,11 @@ import { Form } from "../components/form";
 import { Icon } from "../components/icon";
 import { openMenu } from "../components/menu";
 import { Avatar } from "../people/avatar";
-import { me, server } from "../session/session";
-import QrCode, { isLoopbackUrl } from "../settings/qr";
+import { me } from "../session/session";
+import QrCode from "../settings/qr";
 import { featureTexts } from "../i18n";
+import { serverUrl } from "../sharing/address";
+import { AddressWarning } from "../sharing/address-warning";
 import { rooms } from "./instance";
 import { chooseCommands, dropTarget } from "./chooser";
 import type { Participant } from "./messages";
@@ -22,11 +23,9 @@ const texts = () => featureTexts().rooms.invitation;
 
 export function Invitation() {
   const { isCreator, room } = rooms().client;
-  const page = `${server()?.public_url ?? location.origin + basePath}/rooms`;
-  const { hostname } = new URL(page);
-  const isBareName = !/[.:]/.test(hostname);
+  const page = () => `${serverUrl()}/rooms`;
   const code = () => room()!.code;
-  const link = () => `${page}/${code().room}#${code().words.join("-")}`;
+  const link = () => `${page()}/${code().room}#${code().words.join("-")}`;
   return (
     <details class="card invitation" open={isCreator(room()!) || matchMedia("(min-width: 1001px)").matches}>
       <summary class="row">
@@ -45,11 +44,9 @@ export function Invitation() {
             )}
           </For>
         </p>
-        <Show when={isLoopbackUrl(page) || isBareName}>
-          <p class="warn small">{isLoopbackUrl(page) ? texts().local : texts().bare(hostname)}</p>
-        </Show>
+        <AddressWarning />
         <QrCode text={link()} label={texts().qr} />
-        <p class="muted small">{texts().how(page)}</p>
+        <p class="muted small">{texts().how(page())}</p>
         <div class="row wrap">
           <CopyButton name={texts().link} text={link()} isMain />
           <CopyButton name={texts().command} text={`larder receive '${link()}'`} />

@@ -14,6 +14,7 @@ import { showError } from "../components/toasts";
 import { linkUrl } from "../sharing/links";
 import { uploadFile } from "../uploads/tus";
 import { featureTexts } from "../i18n";
+import { AddressWarning } from "../sharing/address-warning";
 
 const texts = () => featureTexts().rooms.parcel;
 
@@ -94,6 +95,7 @@ export function Parcel(props: { id: string; file?: File }) {
           <div class="receiver">
             <p role="status">{texts().ready(formatDateTime(link().expires!))}</p>
             <CopyField label={texts().link} text={linkUrl(link())!} />
+            <AddressWarning />
           </div>
         )}
       </Match>

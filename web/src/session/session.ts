@@ -83,7 +83,8 @@ export async function logInWithPasskey(signature: string) {
 }
 
 async function finishLogin() {
-  const user = await loadInitialData();
+  // The server tells its network URL only to clients that are logged in.
+  const [user] = await Promise.all([loadInitialData(), api.get("/api/server").then(setServer)]);
   // If a different user has logged in, reload, because the page still shows the previous user's data.
   if (me() && me()?.user !== user.user) location.reload();
   else startSession(user);

@@ -3,11 +3,6 @@ import encodeQR from "qr";
 /** The blank modules around a code that scanners require. See ISO/IEC 18004. */
 const QUIET_ZONE = 4;
 
-/** Returns true for a URL that points to the local machine, which a phone cannot use. */
-export function isLoopbackUrl(url: string): boolean {
-  return /^(127\.[\d.]+|0\.0\.0\.0|\[::1\]|(.+\.)?localhost)$/.test(new URL(url).hostname);
-}
-
 /** A QR code. It is dark on light in both themes, because some scanners cannot read inverted codes. */
 export default function QrCode(props: { text: string; label: string }) {
   const rows = () => encodeQR(props.text, "raw", { border: QUIET_ZONE });

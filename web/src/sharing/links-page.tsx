@@ -11,6 +11,7 @@ import { Icon } from "../components/icon";
 import { attempt, showToast } from "../components/toasts";
 import { EmptyState } from "../components/states";
 import { featureTexts } from "../i18n";
+import { AddressWarning } from "./address-warning";
 import { linkUrl, links, loadLinks } from "./links";
 import { openShareDialog } from "./share-dialog";
 import "./links.css";
@@ -28,9 +29,12 @@ export default function LinksPage() {
         when={links().length > 0}
         fallback={<EmptyState title={texts().empty} text={texts().emptyHint} />}
       >
-        <ul class="links">
-          <For each={links()}>{(link) => <LinkRow link={link} />}</For>
-        </ul>
+        <div class="links">
+          <AddressWarning />
+          <ul>
+            <For each={links()}>{(link) => <LinkRow link={link} />}</For>
+          </ul>
+        </div>
       </Show>
     </>
   );

@@ -1,9 +1,9 @@
 // The user's share links, used by the share dialog, the links page and the badges in file lists.
 
 import { createSignal } from "solid-js";
-import { basePath } from "../router";
 import { api } from "../api/client";
 import type { Link, Schemas } from "../api/types";
+import { absoluteUrl } from "./address";
 
 export type LinkKind = Link["kind"];
 
@@ -62,7 +62,7 @@ export async function removeLink(link: Link) {
 
 /** Returns a link's URL, or `undefined` for links created by older releases, which did not store it. */
 export function linkUrl(link: Link): string | undefined {
-  return link.link?.startsWith("/") ? location.origin + basePath + link.link : (link.link ?? undefined);
+  return link.link ? absoluteUrl(link.link) : undefined;
 }
 
 export function daysFromNow(days: number): string {

@@ -8,6 +8,7 @@ import { CopyField } from "../components/copy-field";
 import { copyToClipboard } from "../components/clipboard";
 import { Dialog, openDialog } from "../components/dialog";
 import { featureTexts } from "../i18n";
+import { AddressWarning } from "./address-warning";
 import { linkUrl, createOneTimeLink, ONE_TIME_LINK_DAYS } from "./links";
 
 const texts = () => featureTexts().sharing.sendDialog;
@@ -60,6 +61,7 @@ function SendDialog(props: { project: string; name: string; path: string; onClos
         {(created) => (
           <div class="stack" ref={result}>
             <CopyField label={texts().link} text={linkUrl(created())!} />
+            <AddressWarning />
             <p class="muted small">{texts().revoke}</p>
           </div>
         )}

@@ -9,6 +9,7 @@ import { copyToClipboard } from "../components/clipboard";
 import { Dialog, openDialog } from "../components/dialog";
 import { Icon } from "../components/icon";
 import { featureTexts } from "../i18n";
+import { AddressWarning } from "./address-warning";
 import { LinkSettings } from "./link-settings";
 import { linkUrl, linksTo, loadLinks, createLink, removeLink } from "./links";
 
@@ -75,6 +76,9 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
         project={props.projectInfo}
         onInvite={() => openDialog((close) => <InviteDialog project={props.projectInfo} onClose={close} />)}
       />
+      <Show when={link()}>
+        <AddressWarning />
+      </Show>
       <section class="card" aria-label={texts().anyone}>
         <header>
           <Icon name="link" class="ok" />
