@@ -10,7 +10,15 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, afterEach, before, test } from "node:test";
 import { promisify } from "node:util";
-import { assertAccessible, assertNoFaults, dropOn, logIn, routeFirst, startBrowser } from "./browser.mjs";
+import {
+  assertAccessible,
+  assertNoFaults,
+  dropOn,
+  logIn,
+  openPage,
+  routeFirst,
+  startBrowser,
+} from "./browser.mjs";
 import { startDevice, until } from "./device.mjs";
 import { button, chooseFilesVia, hashOf, holdFrom, offer, receive } from "./rooms.mjs";
 import { firstLines, isScaledUp, binary, startServer } from "./server.mjs";
@@ -112,6 +120,18 @@ test("a transfer paused at 40% resumes after both ends reload", async () => {
   assert.equal(pieces.length, (0.6 * VIDEO_BYTES) / PART_BYTES);
   assert.equal(await warnsOfLeaving(sender), false);
   [sender, guest].forEach(assertNoFaults);
+});
+
+test("the sender's second window points to the first, until that is closed", async () => {
+  const sender = await member();
+  const link = await offer(sender, note);
+  const second = await openPage(sender.context(), link);
+  await shows(second, "You are sending this from another window");
+  const download = await receive(await open(link));
+  assert.equal(await readFile(await download.path(), "utf8"), "hello");
+  await sender.close();
+  await button(second, "Choose it again").waitFor();
+  assertNoFaults(second);
 });
 
 /** Starts a plain HTTP proxy to the server, whose connections a test can cut or stall. */

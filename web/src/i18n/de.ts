@@ -942,7 +942,10 @@ export const features: FeatureTexts = {
       withdraw: (name) => `${name} nicht mehr anbieten`,
       withdrawn: "Wird nicht mehr angeboten",
       waiting: "Wartet, bis es jemand annimmt. Lass diese Seite offen.",
-      retry: "Diese Seite wurde neu geladen. Wähle dasselbe noch einmal, dann geht es weiter.",
+      otherTab:
+        "Du sendest das aus einem anderen Fenster. Lass es geöffnet. Was Empfänger sehen, zeigt der Link in einem privaten Fenster.",
+      retry:
+        "Die sendende Seite wurde neu geladen oder geschlossen. Wähle dasselbe noch einmal, dann geht es weiter.",
       choose: "Noch einmal wählen",
       chooseFiles: "Dateien wählen",
       chooseFolder: "Ordner wählen",

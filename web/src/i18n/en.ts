@@ -943,7 +943,9 @@ export const features = {
       withdraw: (name: string) => `Stop offering ${name}`,
       withdrawn: "No longer offered",
       waiting: "Waiting for a recipient. Keep this page open.",
-      retry: "This page was reloaded. Choose the same files again to resume.",
+      otherTab:
+        "You are sending this from another window. Keep that window open. To see what recipients see, open the link in a private window.",
+      retry: "The sending page was reloaded or closed. Choose the same files again to resume.",
       choose: "Choose it again",
       chooseFiles: "Choose files",
       chooseFolder: "Choose a folder",

@@ -12,6 +12,7 @@ import { createDirectReceiver } from "./direct/receiver";
 import { createRouteLog } from "./direct/routes";
 import { startDirectSender } from "./direct/sender";
 import { deriveKeys } from "./keys";
+import { respondToOtherTabs } from "./other-tabs";
 import { hasParcel, isUploadingParcel } from "./parcel";
 import { createReceiver } from "./receiver";
 import { createSender } from "./sender";
@@ -50,6 +51,7 @@ function start() {
   const receiver = createReceiver({ client, receiveDirectly: directReceiver.receive });
 
   startCleanup();
+  respondToOtherTabs((offerId) => Boolean(sender.offeredContent(offerId)));
   keepAwakeWhile(() => sender.isNeeded() || directReceiver.isBusy());
   addEventListener("offline", client.handleOffline);
   addEventListener("beforeunload", (event) => {

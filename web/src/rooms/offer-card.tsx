@@ -1,6 +1,6 @@
 // The card for one offer: its contents, the actions for its sender or receiver, and who could read the data.
 
-import { For, Show, createMemo, createResource, createSignal } from "solid-js";
+import { For, Match, Show, Switch, createMemo, createResource, createSignal, untrack } from "solid-js";
 import { iconOf } from "../files/kinds";
 import { displayName } from "../files/paths";
 import { formatSize } from "../format";
@@ -11,6 +11,7 @@ import { chooseSource } from "../uploads/add";
 import { featureTexts } from "../i18n";
 import { rooms } from "./instance";
 import { isFinished, type OfferedFile, type Transfer } from "./messages";
+import { watchOtherTabs } from "./other-tabs";
 import { Parcel, hasParcel } from "./parcel";
 import { Progress, participantName } from "./progress";
 
@@ -170,7 +171,7 @@ function FileList(props: { files: OfferedFile[] }) {
 
 function Outgoing(props: OfferProps) {
   const { participant } = rooms().client;
-  const { isPreparing, offerFiles, offeredContent } = rooms().sender;
+  const { isPreparing, offeredContent } = rooms().sender;
   const isOpen = () => [props.offer, ...props.responses].some((transfer) => !isFinished(transfer));
   const content = () => offeredContent(props.offer.offer_id);
   const isMissing = () => isOpen() && !content() && !isPreparing();
@@ -180,23 +181,10 @@ function Outgoing(props: OfferProps) {
   const isAbsent = (transfer: Transfer) =>
     !isFinished(transfer) && (!transfer.accepted || !participant(transfer.receiver_id)?.online);
   const canCreateParcel = () => me() && (isUnanswered() || props.responses.some(isAbsent));
-  const choose = (kind: "files" | "folder") => chooseSource(kind, offerFiles);
   return (
     <>
       <Show when={isMissing()}>
-        <div class="banner wrap">
-          <span class="grow" role="status">
-            {texts().retry}
-          </span>
-          <button class="btn" onClick={() => choose("files")}>
-            {props.offer.file_count ? texts().chooseFiles : texts().choose}
-          </button>
-          <Show when={props.offer.file_count}>
-            <button class="btn" onClick={() => choose("folder")}>
-              {texts().chooseFolder}
-            </button>
-          </Show>
-        </div>
+        <MissingFiles offer={props.offer} />
       </Show>
       <For each={props.responses}>{(transfer) => <Progress transfer={transfer} />}</For>
       <Show
@@ -212,5 +200,34 @@ function Outgoing(props: OfferProps) {
       </Show>
       <Parcel id={props.offer.offer_id} file={canCreateParcel() ? content()?.file : undefined} />
     </>
+  );
+}
+
+/** Explains why this tab cannot send one of its participant's offers. */
+function MissingFiles(props: { offer: Transfer }) {
+  const isInOtherTab = watchOtherTabs(untrack(() => props.offer.offer_id));
+  const choose = (kind: "files" | "folder") => chooseSource(kind, rooms().sender.offerFiles);
+  return (
+    <Switch>
+      <Match when={isInOtherTab()}>
+        <p role="status">{texts().otherTab}</p>
+      </Match>
+      <Match when={isInOtherTab() === false}>
+        {" "}
+        <div class="banner wrap">
+          <span class="grow" role="status">
+            {texts().retry}
+          </span>
+          <button class="btn" onClick={() => choose("files")}>
+            {props.offer.file_count ? texts().chooseFiles : texts().choose}
+          </button>
+          <Show when={props.offer.file_count}>
+            <button class="btn" onClick={() => choose("folder")}>
+              {texts().chooseFolder}
+            </button>
+          </Show>
+        </div>
+      </Match>
+    </Switch>
   );
 }
