@@ -43,7 +43,7 @@ const MOUNT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Together with the wait for applications that are using the mount, this takes less than 5 s.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a shutdown waits for running requests before it tells the user.
-const WAIT_NOTICE_DELAY: Duration = Duration::from_millis(500);
+const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
 /// How long running commands get to finish at shutdown.
 const COMMANDS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum time that a finished command gets to send its response at shutdown.

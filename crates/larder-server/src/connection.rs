@@ -19,7 +19,7 @@ use axum::body::{Body, Bytes, HttpBody};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use http::header::{self, HeaderValue};
-use http::{Request, StatusCode};
+use http::{Method, Request, StatusCode};
 use hyper::body::{Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -34,6 +34,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
@@ -44,9 +45,10 @@ const MAX_HEADER_BYTES: usize = super::framing::MAX_HEAD_BYTES;
 /// The grace period for finishing a response on a connection that is being closed to make room for a new one.
 const REPLACED_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// The grace period for finishing a response after the client has lost access. It ensures that all transfers
-/// of a removed device stop within a second.
-const ACCESS_LOST_GRACE_PERIOD: Duration = Duration::from_millis(500);
-/// How long a new connection may take to send its first request during shutdown.
+/// of a removed device stop within a second. It also applies to downloads at shutdown.
+const RESPONSE_GRACE_PERIOD: Duration = Duration::from_millis(500);
+/// How long after it was opened a connection may still send its first request during shutdown. Browsers keep
+/// spare connections, on which no request may ever arrive.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why the server closes a connection that the client has kept open.
@@ -83,10 +85,10 @@ impl Connection {
         }
         let Some(acceptor) = tls else { return self.serve(socket).await };
         let mut stop = self.stop.clone();
-        // Browsers open spare connections, which must not delay a shutdown for the whole handshake timeout.
+        let deadline = Instant::now() + FIRST_REQUEST_TIMEOUT;
         let stopped = async {
             drop(stop.wait_for(|stop| *stop).await);
-            tokio::time::sleep(FIRST_REQUEST_TIMEOUT).await;
+            tokio::time::sleep_until(deadline).await;
         };
         let outcome = tokio::select! {
             outcome = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(socket, acceptor)) => outcome,
@@ -111,8 +113,11 @@ impl Connection {
             LimitedStream::new(socket, account.clone(), self.open_socket.clone(), self.client_timeout);
         let address = self.peer.ip();
         let request_received = Notify::new();
+        let first_request_deadline = Instant::now() + FIRST_REQUEST_TIMEOUT;
+        let is_download = AtomicBool::new(false);
         let service = service_fn(|request: Request<Incoming>| {
             request_received.notify_one();
+            is_download.store(request.method() == Method::GET, Ordering::Relaxed);
             let http_service = self.http_service.clone();
             let account = account.clone();
             let open_socket = self.open_socket.clone();
@@ -140,37 +145,30 @@ impl Connection {
         // means that it is polled only when it was woken itself. This matters because polling it takes
         // several locks, some of which are shared by all connections.
         let mut reasons = FuturesUnordered::from_iter([close_reason(&self.slot, access_lost, self.stop)]);
+        let closing = async {
+            let reason = reasons.next().await;
+            if matches!(reason, Some(CloseReason::Shutdown)) {
+                // A new connection may be about to send its first request, and hyper would close it without
+                // reading.
+                let _ = tokio::time::timeout_at(first_request_deadline, request_received.notified()).await;
+            }
+            reason
+        };
         let result = tokio::select! {
             biased;
-            result = connection.as_mut() => result,
-            Some(reason) = reasons.next() => match reason {
-                CloseReason::Replaced => {
-                    connection.as_mut().graceful_shutdown();
-                    let result = finish_replaced(connection.as_mut(), &self.slot, &self.open_socket).await;
-                    let Some(result) = result else { return };
-                    result
-                }
-                CloseReason::AccessLost => {
-                    connection.as_mut().graceful_shutdown();
-                    let result = finish_after_access_lost(connection.as_mut(), is_awaiting_response, &self.open_socket);
-                    let Some(result) = result.await else { return };
-                    result
-                }
-                CloseReason::Shutdown => {
-                    // A new connection may be about to send its first request, and hyper would close it
-                    // without reading.
-                    let first_request = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, request_received.notified());
-                    tokio::select! {
-                        result = connection.as_mut() => result,
-                        _ = first_request => {
-                            connection.as_mut().graceful_shutdown();
-                            connection.await
-                        }
+            result = connection.as_mut() => Some(result),
+            Some(reason) = closing => {
+                connection.as_mut().graceful_shutdown();
+                match reason {
+                    CloseReason::Replaced => finish_replaced(connection, &self.slot, &self.open_socket).await,
+                    CloseReason::Shutdown if !is_download.load(Ordering::Relaxed) => Some(connection.await),
+                    CloseReason::Shutdown | CloseReason::AccessLost => {
+                        finish_response(connection, is_awaiting_response, &self.open_socket).await
                     }
                 }
-            },
+            }
         };
-        if let Err(error) = result {
+        if let Some(Err(error)) = result {
             tracing::debug!(peer = %self.peer, %error, "connection failed");
         }
     }
@@ -230,8 +228,8 @@ async fn finish_replaced<C: Future>(
     }
 }
 
-/// Waits for a connection to finish after its client has lost access. Returns `None` on timeout.
-async fn finish_after_access_lost<C: Future>(
+/// Waits for the current response, and gives it a short time to be sent. Returns `None` on timeout.
+async fn finish_response<C: Future>(
     mut connection: Pin<&mut C>,
     is_awaiting_response: &AtomicBool,
     socket: &OpenSocket,
@@ -240,7 +238,7 @@ async fn finish_after_access_lost<C: Future>(
         // A fully received request still gets its response, because it may be the request that revoked the
         // access.
         let is_responding = is_awaiting_response.load(Ordering::Relaxed) && !socket.is_receiving();
-        match tokio::time::timeout(ACCESS_LOST_GRACE_PERIOD, connection.as_mut()).await {
+        match tokio::time::timeout(RESPONSE_GRACE_PERIOD, connection.as_mut()).await {
             Ok(result) => return Some(result),
             Err(_) if is_responding => {}
             Err(_) => return None,

@@ -1,4 +1,4 @@
-//! Tests a clean shutdown: requests are not cut off, no data is lost, and nothing is left to repair.
+//! Tests a clean shutdown: uploads are not cut off, no data is lost, and nothing is left to repair.
 
 use crate::support::http;
 use crate::support::process::{on_terminal, signal};
@@ -108,6 +108,22 @@ fn running_uploads_and_unsynced_writes_survive_shutdown() {
         assert!(server.stop().success());
     }
     env.assert_no_panic();
+}
+
+#[test]
+fn paused_download_does_not_delay_shutdown() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let mut client = server.client();
+    client.ok("PUT", "/dav/home/video", &[], &vec![0; 32 << 20]);
+    let host = server.address();
+    let authorization = client.authorization();
+    let mut player = TcpStream::connect(host).expect("the client connects");
+    write!(player, "GET /dav/home/video HTTP/1.1\r\nHost: {host}\r\nAuthorization: {authorization}\r\n\r\n")
+        .expect("the request is sent");
+    player.peek(&mut [0]).expect("the response begins");
+    assert!(server.stop().success());
+    assert!(!env.log().contains("requests aborted"), "the server waited for the player");
 }
 
 #[test]
