@@ -3,7 +3,7 @@
 
 use super::auth::selective_sync::SelectiveSyncCache;
 use larder_api_common::Api;
-use larder_core::{AccountCheck, Error, ErrorKind, Name, ProjectNumber, Result, Role};
+use larder_core::{AccountCheck, Error, ErrorKind, Name, ProjectNumber, Result, Role, existing};
 use larder_dav::{
     DavService, HistoryTarget, ProjectView, RequestScope, RequestedProjects, User, node_from_file_id,
     other_normalizations,
@@ -234,6 +234,16 @@ impl DavProjects {
             }
         }
         Err(not_found)
+    }
+
+    /// Returns the name of the caller's private project, unless the caller has a project called `name`.
+    pub(crate) async fn fallback_project(&self, caller: &Caller, name: &str) -> Result<Option<String>> {
+        if existing(self.open_project(caller, name).await)?.is_some() {
+            return Ok(None);
+        }
+        let private =
+            self.api.run(caller, |services, caller| services.projects().private_project(&caller.user));
+        Ok(private.await?.map(|project| project.name.to_string_lossy().into_owned()))
     }
 
     /// Returns the drive of a project. If the caller is a device with selective sync rules, the drive shows

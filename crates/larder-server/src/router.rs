@@ -15,7 +15,7 @@ use super::lease_gate::LeaseGate;
 use super::nextcloud::direct::{self, DirectCaller, DirectUrls};
 use super::nextcloud::uploads::ChunkedUploads;
 use super::nextcloud::urls::{FilesRoot, UrlTarget};
-use super::nextcloud::{previews, tus};
+use super::nextcloud::{auto_upload, previews, tus};
 use super::proxy::Client;
 use super::proxy::base_path::{BasePath, is_under};
 use super::proxy::request_client::{REQUEST_ID, describe_client, new_request_id};
@@ -234,7 +234,7 @@ impl HttpService {
     /// Handles a WebDAV request. For a Nextcloud client, `files` is the URL prefix that it uses.
     async fn dav(
         &self,
-        request: Request<RequestBody>,
+        mut request: Request<RequestBody>,
         client: Client,
         connection: &ConnectionAccount,
         files: Option<FilesRoot>,
@@ -254,6 +254,13 @@ impl HttpService {
         };
         if files.as_ref().is_some_and(|files| !files.belongs_to(&caller.user)) {
             return StatusCode::NOT_FOUND.into_response();
+        }
+        if let Some(files) = &files
+            && auto_upload::is_from_phone(request.headers())
+            && let Err(error) =
+                Box::pin(auto_upload::rewrite_url(&self.dav, &caller, files, &mut request)).await
+        {
+            return self.project_error_response(&error, address);
         }
         let requested = match &files {
             Some(files) => self.dav.nextcloud_projects(&request, &files.prefix),

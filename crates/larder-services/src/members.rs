@@ -301,7 +301,7 @@ impl Members {
             let message = format!("{} has {MAX_MEMBERS} members: remove one first", project.name);
             return Err(Error::denied(message));
         }
-        let member = self.new_member(project, user, role, self.access.available_label(user, project)?);
+        let member = self.new_member(project, user, role, self.access.label_for_joining(user, project)?);
         add(changes, project, &member);
         Ok(member)
     }

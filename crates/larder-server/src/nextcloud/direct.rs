@@ -2,7 +2,8 @@
 //! A direct URL stands in for the credentials that requested it, but only for reading one file. The URLs are
 //! kept in memory.
 //!
-//! Sources: nextcloud/android, `StreamMediaFileOperation.kt`; nextcloud/NextcloudKit, `NextcloudKit+API.swift`.
+//! Sources: nextcloud/android, `StreamMediaFileOperation.kt`; nextcloud/NextcloudKit,
+//! `NextcloudKit+API.swift`.
 
 use super::params::Params;
 use super::urls::BY_ID_PREFIX;
@@ -73,8 +74,8 @@ impl DirectUrls {
         Ok(json!({ "url": format!("{server_url}{PREFIX}{secret}") }))
     }
 
-    /// Rewrites a request for a direct URL to its file's URL, and adds a [`DirectCaller`]. Returns false unless
-    /// the request is a GET or HEAD, the URL is current, and its credentials are still valid.
+    /// Rewrites a request for a direct URL to its file's URL, and adds a [`DirectCaller`]. Returns false
+    /// unless the request is a GET or HEAD, the URL is current, and its credentials are still valid.
     pub(crate) fn rewrite_request<B>(&self, request: &mut Request<B>, services: &Services) -> bool {
         let secret = request.uri().path().strip_prefix(PREFIX).unwrap_or_default();
         let Some(DirectUrl { caller, file_id, .. }) = self.find(secret, Instant::now()) else { return false };

@@ -3,12 +3,14 @@
 //!
 //! - `urls` parses their WebDAV URLs, under which `larder-dav` serves files and history. `previews`
 //!   handles thumbnail URLs.
-//! - `uploads` receives large files in parts, and `tus` does so through the tus protocol.
+//! - `uploads` receives large files in parts, and `tus` does so through the tus protocol. `auto_upload` sends
+//!   uploads from phones to the private project by default.
 //! - `pages` describes the server and its users, and `login_flow` issues an app password once the user has
 //!   granted access in a browser. `envelope` is the format of their responses.
 //! - `shares` manages share links, and `search` finds files by name. `params` parses the parameters for both.
 //! - `direct` issues URLs for media players, and `push` tells clients when files have changed.
 
+pub(crate) mod auto_upload;
 pub(crate) mod direct;
 pub(crate) mod envelope;
 pub(crate) mod login_flow;
@@ -30,8 +32,9 @@ use login_flow::LoginFlows;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// The maximum number of push sockets whose clients have not logged in yet. They need their own limit, because
-/// the connection pool never closes a WebSocket to make room. A rejected client polls, and retries later.
+/// The maximum number of push sockets whose clients have not logged in yet. They need their own limit,
+/// because the connection pool never closes a WebSocket to make room. A rejected client polls, and retries
+/// later.
 const MAX_ANONYMOUS_SOCKETS: usize = 32;
 
 /// The state for Nextcloud requests other than WebDAV.

@@ -202,6 +202,7 @@ fn is_own_user_record(name: &str, caller: &Caller) -> bool {
 /// Describes the caller, with the quota for the projects that the caller pays for.
 fn user(services: &Services, caller: &Caller) -> larder_core::Result<Value> {
     let name = &caller.user;
+    let display_name = services.accounts().display_name(name)?;
     let Account { email, quota_bytes, .. } = services.records().user(name)?.record;
     let quota = match quota_bytes {
         // Credentials that are limited to one project must not reveal anything about the others.
@@ -213,8 +214,8 @@ fn user(services: &Services, caller: &Caller) -> larder_core::Result<Value> {
     };
     Ok(json!({
         "id": name,
-        "display-name": name,
-        "displayname": name,
+        "display-name": display_name,
+        "displayname": display_name,
         "email": email,
         "enabled": true,
         "quota": quota,

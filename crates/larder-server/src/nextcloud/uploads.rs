@@ -4,6 +4,7 @@
 //!
 //! Sources: Nextcloud, "Chunked file upload"; observed requests of nextcloudcmd 3.7 and rclone 1.75.
 
+use super::auto_upload;
 use super::urls::{self, FilesRoot, UploadUrl};
 use crate::connection_access::ConnectionAccess;
 use crate::dav_projects::{DavHandler, DavProjects};
@@ -72,7 +73,10 @@ impl ChunkedUploads<'_> {
         if user.to_lowercase() != self.caller.user.to_lowercase() {
             return Err(Error::not_found("there is no such upload"));
         }
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        if auto_upload::is_from_phone(&head.headers) {
+            auto_upload::rewrite_destination(self.dav, &self.caller, &mut head.headers).await?;
+        }
         match (head.method.as_str(), part.as_deref()) {
             ("MKCOL", None) => self.start(name, &head.headers).await,
             ("PUT", Some(part)) => self.receive(name, part, body).await,

@@ -11,7 +11,7 @@ use crate::access::{HOME, ResolvedProject};
 use crate::callers::Caller;
 use crate::passwords::matches_alphabet;
 use crate::records::{MemberRecord, ProjectRecord, RecordPage, Versioned, unknown_project};
-use larder_core::{Error, ErrorCode, ErrorParams, Name, ProjectNumber, Result, Role, stop};
+use larder_core::{Error, ErrorCode, ErrorParams, Name, NodeId, ProjectNumber, Result, Role, existing, stop};
 use larder_store::catalog::RecordCursor;
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -258,6 +258,22 @@ impl Access {
             taken.insert(own);
         }
         Ok(unique_name(name, &taken))
+    }
+
+    /// Like [`Access::available_label`], but also avoids the name of a top-level folder in the user's private
+    /// project. The user's phone may be uploading to that folder, and would upload to this project instead.
+    /// See `docs/decisions/0730-phone-uploads-go-to-the-private-project.md`.
+    pub(crate) fn label_for_joining(&self, user: &str, project: &ProjectRecord) -> Result<String> {
+        let label = self.available_label(user, project)?;
+        let private = self.records.account(user)?.and_then(|stored| stored.record.private_project);
+        if let Some(private) = private
+            && let Some(drive) = existing(self.drives.open(private))?
+            && existing(drive.lookup(NodeId::ROOT, &Name::new(label.as_str())?))?.is_some()
+        {
+            return self
+                .available_label(user, &ProjectRecord { name: format!("{label} 2"), ..project.clone() });
+        }
+        Ok(label)
     }
 
     /// Returns the project with this ID, even if it has been deleted or purged.

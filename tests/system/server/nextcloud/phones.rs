@@ -12,6 +12,8 @@ const FORM: (&str, &str) = ("Content-Type", "application/x-www-form-urlencoded")
 /// The header that iOS apps use to request JSON.
 const AS_JSON: (&str, &str) = ("Accept", "application/json");
 const ANDROID: (&str, &str) = ("User-Agent", "Mozilla/5.0 (Android) Nextcloud-android/35.0.0");
+const IOS: (&str, &str) = ("User-Agent", "Mozilla/5.0 (iOS) Nextcloud-iOS/35.0.0");
+const EVE_FILES: &str = "/remote.php/dav/files/eve";
 const SHARES: &str = "/ocs/v2.php/apps/files_sharing/api/v1/shares";
 
 /// Starts a server with files in two projects, each a second newer than the one before.
@@ -230,4 +232,59 @@ fn direct_urls_stream_one_file_while_the_login_and_the_membership_last() {
     assert_eq!([play("GET", &phone_url).status, play("GET", &other_url).status], [404, 206]);
     admin.ok("DELETE", "/api/projects/photos/members/eve", &[], b"");
     assert_eq!(play("GET", &other_url).status, 404);
+}
+
+/// Source: nextcloud/android, `UploadFileOperation.java` and `CreateFolderOperation.java`.
+#[test]
+fn android_uploads_photos_to_the_private_project() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let mut eve = add_eve(&env, &server);
+    let mut phone = Client::new(server.address(), "eve", &super::app_password(&mut eve));
+    for folder in ["InstantUpload", "T%C3%A9l%C3%A9versement%20instantan%C3%A9"] {
+        for (method, path, status) in [
+            ("HEAD", "Camera/", 404),
+            ("MKCOL", "Camera/", 409),
+            ("MKCOL", "", 201),
+            ("MKCOL", "Camera/", 201),
+            ("PROPFIND", "Camera/", 207),
+            ("HEAD", "Camera/a.jpg", 404),
+            ("PUT", "Camera/a.jpg", 201),
+            ("PROPFIND", "Camera/a.jpg", 207),
+            ("HEAD", "Camera/", 200),
+        ] {
+            let line = format!("{method} {EVE_FILES}/{folder}/{path}");
+            let body = if method == "PUT" { "photo" } else { "" };
+            assert_eq!(send(&mut phone, &line, &[ANDROID, ("Depth", "0")], body).status, status, "{line}");
+        }
+        assert_eq!(eve.ok("GET", &format!("/dav/private/{folder}/Camera/a.jpg"), &[], b"").body, b"photo");
+    }
+    assert_eq!(send(&mut phone, &format!("DELETE {EVE_FILES}/InstantUpload"), &[ANDROID], "").status, 404);
+    assert_eq!(send(&mut phone, &format!("MKCOL {EVE_FILES}/New"), &[], "").status, 404, "not a phone");
+}
+
+/// Source: nextcloud/ios, `NCAutoUpload.swift`; nextcloud/NextcloudKit, `NextcloudKit+Upload.swift`.
+#[test]
+fn ios_uploads_stay_private_after_joining_a_project_with_the_same_name() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let mut eve = add_eve(&env, &server);
+    let photo = format!("{EVE_FILES}/Photos/2026/12/a.heic");
+    assert_eq!(send(&mut eve, &format!("PROPFIND {photo}"), &[IOS, ("Depth", "0")], "").status, 404);
+    let stored = eve.ok("PUT", &photo, &[IOS, ("X-NC-WebDAV-Auto-Mkcol", "1")], b"photo");
+    assert!(stored.header("oc-fileid").is_some() && stored.header("oc-etag").is_some());
+    assert_eq!(eve.ok("GET", "/dav/private/Photos/2026/12/a.heic", &[], b"").body, b"photo");
+
+    let mut admin = server.client();
+    admin.ok("POST", "/api/projects", &[JSON], br#"{"name":"Photos"}"#);
+    admin.ok("POST", "/api/projects/Photos/members", &[JSON], br#"{"user":"eve","role":"editor"}"#);
+    let video = format!("http://{}{EVE_FILES}/Photos/2027/01/b.mov", server.address());
+    let headers = [IOS, ("Destination", &video), ("OC-Total-Length", "5")];
+    for (method, part, body) in [("MKCOL", "", ""), ("PUT", "/1", "video"), ("MOVE", "/.file", "")] {
+        eve.ok(method, &format!("/remote.php/dav/uploads/eve/17{part}"), &headers, body.as_bytes());
+    }
+    assert_eq!(eve.ok("GET", "/dav/private/Photos/2027/01/b.mov", &[], b"").body, b"video");
+
+    eve.ok("PUT", &format!("{EVE_FILES}/Photos%202/c.jpg"), &[IOS], b"shared");
+    assert_eq!(admin.ok("GET", "/dav/Photos/c.jpg", &[], b"").body, b"shared");
 }
