@@ -8,6 +8,17 @@ const server = process.env.LARDER ?? "http://127.0.0.1:4918";
 // Keep the browser's Host header, because the server rejects changes from pages on another host.
 const proxy = { target: server, changeOrigin: false, ws: true, secure: false };
 
+/**
+ * Merges lazily loaded modules that are used together. A chunk of a few hundred bytes hardly compresses, and
+ * costs a request. The first group keeps the startup code out of the others.
+ */
+const chunkGroups = [
+  { name: "app", tags: ["$initial" as const] },
+  { name: "components", test: /src\/components\/(?!card)/ },
+  { name: "search", test: /src\/(search|recent|starred)\// },
+  { name: "details", test: /src\/details\// },
+];
+
 export default defineConfig({
   // Asset URLs are relative, because the server may be mounted at a subpath.
   base: "./",
@@ -22,6 +33,7 @@ export default defineConfig({
     // License notices for bundled libraries. `packaging/debian/package` ships them, and the server does not
     // embed them.
     license: { fileName: "licenses/libraries.txt" },
+    rolldownOptions: { output: { codeSplitting: { groups: chunkGroups } } },
     reportCompressedSize: false,
     // The `budget` plugin enforces the size limits.
     chunkSizeWarningLimit: Infinity,
