@@ -70,6 +70,11 @@ fn large_folders_are_used_in_a_browser() {
 }
 
 #[test]
+fn lists_are_sorted_and_errors_explained_in_a_browser() {
+    check("lists");
+}
+
+#[test]
 fn all_pages_meet_the_common_rules_in_a_browser() {
     check("pages");
 }

@@ -57,6 +57,26 @@ for (const size of ["desktop", "phone"])
     await page.close();
   });
 
+test("Select all loads large pages, shows its progress, and can be canceled", async () => {
+  const page = await openLargeFolder({ hasWorker: false });
+  let release;
+  const canceled = new Promise((resolve) => (release = resolve));
+  let requests = 0;
+  await page.route("**/entries?*", (route) => (requests++, canceled.then(() => route.continue())));
+  const all = page.getByRole("checkbox", { name: "Select all" });
+  await all.click();
+  await page.getByText("Selecting: 100 of").waitFor();
+  await page.getByRole("button", { name: "Cancel" }).click();
+  await page.getByText("Selecting").waitFor({ state: "detached" });
+  release();
+  await all.click();
+  await page.getByText(`${count.toLocaleString("en-GB")} selected`).waitFor();
+  assert.equal(requests, 1 + count / 1000);
+  assert.equal(await page.getByText("Selecting").count(), 0);
+  assertNoFaults(page);
+  await page.close();
+});
+
 test("other users' changes do not move the rows, the selection or the active entry", async () => {
   const page = await openLargeFolder();
   await scroll(page, 0.5);

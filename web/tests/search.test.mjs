@@ -27,6 +27,9 @@ for (const size of ["desktop", "phone"]) {
     if (size === "phone") await page.getByRole("button", { name: "Search everything" }).click();
     else await page.keyboard.press("/");
     const field = page.getByRole("combobox", { name: "Search everything" });
+    await field.fill("2027 season");
+    await page.getByText("1 result").waitFor();
+    assert.deepEqual(await page.locator("mark").allInnerTexts(), ["Season", "2027"]);
     await field.fill("plan");
     await page.getByText("3 results").waitFor();
     const hits = page.getByRole("option");

@@ -1,4 +1,6 @@
 import { afterEach, beforeEach, expect, expectTypeOf, test, vi } from "vitest";
+import { activate } from "../i18n";
+import * as en from "../i18n/en";
 import { api, configureApi } from "./client";
 import type { EntryPage, Schemas } from "./types";
 
@@ -6,6 +8,7 @@ const fetch = vi.fn<typeof globalThis.fetch>();
 const promptLogin = vi.fn(async () => {});
 
 beforeEach(() => {
+  activate("en", en);
   fetch.mockReset().mockImplementation(async () => Response.json({}));
   promptLogin.mockClear();
   vi.stubGlobal("fetch", fetch);
@@ -32,7 +35,7 @@ test("after a 401, the request is repeated once the user has logged in", async (
 test("a request with its own credentials throws the 401 instead", async () => {
   fetch.mockResolvedValueOnce(Response.json({ detail: "wrong password" }, { status: 401 }));
   const login = api.post("/api/auth/login", { body: { user: "ann", password: "x" }, skipLoginPrompt: true });
-  await expect(login).rejects.toMatchObject({ status: 401, message: "wrong password" });
+  await expect(login).rejects.toMatchObject({ status: 401, detail: "wrong password" });
   expect(promptLogin).not.toHaveBeenCalled();
 });
 

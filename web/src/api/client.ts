@@ -7,7 +7,10 @@ import { basePath } from "../router";
 import type { CommonOptions, Method, Params, Path, Query, Requester } from "./endpoints";
 import { checkConnection } from "./events";
 import { isCacheable, readCache, writeCache } from "./offline";
+import { Problem } from "./problem";
 import type { Schemas } from "./types";
+
+export { Problem };
 
 type Values = Record<string, unknown>;
 
@@ -15,21 +18,6 @@ interface Request extends CommonOptions {
   params?: Values;
   query?: Values;
   body?: unknown;
-}
-
-/** Why a request failed. Branch on `code`, because `message` and `hint` are only meant for display. */
-export class Problem extends Error {
-  constructor(
-    /** The HTTP status, or 0 if the server is unreachable. */
-    readonly status: number,
-    readonly code: Schemas["ErrorCode"],
-    message: string,
-    readonly hint?: string,
-    /** Identifies the request in the server's log. */
-    readonly requestId?: string,
-  ) {
-    super(message);
-  }
 }
 
 /** Callbacks into modules that import this client, and that the client therefore cannot import. */
@@ -141,7 +129,7 @@ async function send(method: string, url: string, request: Request): Promise<Resp
   }).catch((error: Error) => {
     if (error.name === "AbortError") throw error;
     void checkConnection();
-    throw new Problem(0, "unavailable", error.message);
+    throw Problem.from(0);
   });
   if (response.status === 401 && hooks.hasSession() && !request.skipLoginPrompt) {
     await hooks.promptLogin("expired");
@@ -175,6 +163,5 @@ function encodeSegment(name: string): string {
 async function readProblem(response: Response): Promise<Problem> {
   const body = await response.json().catch(() => ({}));
   const requestId = response.headers.get("x-request-id") ?? undefined;
-  const message = body.detail ?? response.statusText;
-  return new Problem(response.status, body.code ?? "internal", message, body.hint, requestId);
+  return Problem.from(response.status, body, requestId);
 }

@@ -35,6 +35,5 @@ export async function waitForJob(job: Job): Promise<unknown> {
   // Discard the job, because the server would otherwise keep its result for a minute.
   api.delete("/api/jobs/{id}", { params }).catch(() => {});
   if (job.status < 400) return job.response;
-  const { code, detail, hint } = job.response as Schemas["Problem"];
-  throw new Problem(job.status, code, detail, hint);
+  throw Problem.from(job.status, job.response as Schemas["Problem"]);
 }

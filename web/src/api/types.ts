@@ -41,3 +41,6 @@ export type FolderMoments = Schemas["FolderMoments"];
 export type Moment = Schemas["FolderMoment"];
 export type UndoResult = Schemas["UndoResult"];
 export type DeletedFile = Schemas["DeletedFile"];
+
+/** The values that the explanation of an error code can mention. */
+export type ProblemParams = NonNullable<Schemas["Problem"]["params"]>;

@@ -22,16 +22,19 @@ export function EmptyState(props: { title: string; text?: string; children?: JSX
 }
 
 export function ErrorState(props: { problem: Problem; onRetry: () => void }) {
+  // The first sentence says what happened, and the rest what to do.
+  const sentences = () => props.problem.message.split(/\. (.*)/s);
   return (
     <div class="empty-state" role="alert">
-      <h2>{props.problem.status === 0 ? texts().offline : props.problem.message}</h2>
-      <p class="muted">{props.problem.hint}</p>
+      <h2>{sentences()[0]}</h2>
+      <p class="muted">{sentences()[1]}</p>
       <button class="btn" onClick={() => props.onRetry()}>
         {texts().retry}
       </button>
       <Show when={props.problem.requestId}>
         <details class="small muted">
           <summary>{texts().details}</summary>
+          <p>{props.problem.detail}</p>
           {texts().request} {props.problem.requestId}
         </details>
       </Show>

@@ -1,7 +1,6 @@
 // Toasts report what happened and offer to undo it. `Ctrl Z` does the same as the Undo button.
 
 import { Show, createSignal } from "solid-js";
-import { Problem } from "../api/client";
 import { displayName } from "../files/paths";
 import { coreTexts } from "../i18n";
 import { Icon } from "./icon";
@@ -12,7 +11,6 @@ const texts = () => coreTexts().components.toasts;
 
 interface Toast {
   text: string;
-  hint?: string;
   undo?: () => Promise<void>;
   /** Cancels the operation that the toast describes. */
   cancel?: () => void;
@@ -51,10 +49,7 @@ export function showHint(text: string | undefined) {
 
 /** Shows an error as a toast. */
 export function showError(error: unknown) {
-  const isOffline = error instanceof Problem && error.status === 0;
-  const text = isOffline ? texts().offline : (error as Error).message;
-  const hint = isOffline ? texts().later : (error as Partial<Problem>).hint;
-  show({ text, hint, isError: true });
+  show({ text: (error as Error).message, isError: true });
 }
 
 /** Runs an async command, and shows a toast if it fails. */
@@ -79,12 +74,7 @@ export function ToastHost() {
       <Show when={toast()}>
         {(current) => (
           <div class="toast" classList={{ problem: current().isError }}>
-            <span>
-              {displayName(current().text)}
-              <Show when={current().hint}>
-                <small>{current().hint}</small>
-              </Show>
-            </span>
+            <span>{displayName(current().text)}</span>
             <Show when={current().undo}>
               <button class="btn" onClick={undoLast}>
                 {texts().undo}

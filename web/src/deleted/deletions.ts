@@ -5,6 +5,7 @@ import { refresh } from "../api/events";
 import type { DeletedFile, Project } from "../api/types";
 import { showToast } from "../components/toasts";
 import { reportSkipped, revertLastUndo, type Skipped } from "../history/result";
+import { itemProblem } from "../files/changes";
 import { featureTexts } from "../i18n";
 
 const texts = () => featureTexts().deleted.deletions;
@@ -89,7 +90,7 @@ function groupDeletions(deletions: Deletion[]): Group[] {
 /** Restores deleted entries. Entries whose path is now in use stay deleted. */
 export async function restore(deletions: Deletion[]) {
   const restored: string[] = [];
-  const problems: { path: string; message: string }[] = [];
+  const problems: Skipped["problems"] = [];
   let count = 0;
   for (const project of new Set(deletions.map((deletion) => deletion.project))) {
     const inProject = deletions.filter((deletion) => deletion.project === project);
@@ -104,7 +105,9 @@ export async function restore(deletions: Deletion[]) {
     if (response.restored) restored.push(project);
   }
   refresh();
-  const problemText = problems.length ? texts().problems(problems.length, problems[0]!.message) : "";
+  const problemText = problems.length
+    ? texts().problems(problems.length, itemProblem(problems[0]!).message)
+    : "";
   showToast(texts().restored(count, deletions[0]!.name) + problemText, async () => {
     const skipped: Skipped = { problems: [], problem_count: 0 };
     for (const project of restored) {

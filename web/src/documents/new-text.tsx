@@ -1,6 +1,6 @@
 // Prompts for the name of a new text file, then opens it.
 
-import { applyChanges } from "../files/changes";
+import { applyChanges, checkName } from "../files/changes";
 import type { FolderParams } from "../files/folder";
 import { joinPath } from "../files/paths";
 import { Dialog, openDialog } from "../components/dialog";
@@ -14,7 +14,7 @@ const texts = () => featureTexts().documents.newText;
 export function openNewTextDialog(title: string, folder: FolderParams) {
   openDialog((close) => {
     async function create(input: string) {
-      const name = input.includes(".") ? input : `${input}.txt`;
+      const name = checkName(input.includes(".") ? input : `${input}.txt`);
       await applyChanges(folder.project, [{ op: "add", path: joinPath(folder.path, name), content: "" }]);
       close();
       openFile(name);
@@ -22,7 +22,7 @@ export function openNewTextDialog(title: string, folder: FolderParams) {
     return (
       <Dialog title={title} onClose={close}>
         <Form submitLabel={texts().create} onSubmit={(field) => create(field("name").trim())}>
-          <Field label={texts().name} name="name" pattern="[^\/]+" required autofocus autocomplete="off" />
+          <Field label={texts().name} name="name" required autofocus autocomplete="off" />
         </Form>
       </Dialog>
     );

@@ -34,9 +34,20 @@ export interface Change {
 
 type Result = Schemas["FileResult"];
 
+/** Explains why one item of a batch failed. */
+export function itemProblem({ code, message }: { code: string; message: string }): Problem {
+  return Problem.from(409, { code, detail: message });
+}
+
+/** Returns a typed name, or throws if the server would take it for a path. */
+export function checkName(name: string): string {
+  if (/\/|^\.{0,2}$/.test(name)) throw new Error(coreTexts().problems.badName);
+  return name;
+}
+
 /** Creates a folder and returns its path. */
 export async function createFolderAt(project: string, folder: string, name: string): Promise<string> {
-  const [created] = await applyChanges(project, [{ op: "mkdir", path: joinPath(folder, name) }]);
+  const [created] = await applyChanges(project, [{ op: "mkdir", path: joinPath(folder, checkName(name)) }]);
   showToast(texts().created(name), () =>
     applyChanges(project, [{ op: "delete", path: created!.path! }]).then(() => {}),
   );
@@ -44,7 +55,7 @@ export async function createFolderAt(project: string, folder: string, name: stri
 }
 
 export async function rename(project: string, entry: Entry, name: string) {
-  const to = joinPath(parentOf(entry.path), name);
+  const to = joinPath(parentOf(entry.path), checkName(name));
   await applyChanges(project, [{ op: "rename", path: entry.path, to }]);
   showToast(texts().renamed(name), () =>
     applyChanges(project, [{ op: "rename", path: to, to: entry.path }]).then(() => {}),
@@ -63,7 +74,7 @@ export async function remove(currentProject: string, entries: Entry[]) {
       const request = { params: { project }, body: { ids } };
       const { problems } = await api.post("/api/projects/{project}/trash/restore", request);
       refresh();
-      if (problems[0]) throw new Error(problems[0].message);
+      if (problems[0]) throw itemProblem(problems[0]);
     };
   });
   showToast(texts().deleted(entries.length, entries[0]!.name), undo);
@@ -141,6 +152,6 @@ export async function applyChanges(project: string, deltas: Change[]): Promise<R
   }
   refresh();
   const problem = results.find((result) => result.problem)?.problem;
-  if (problem) throw new Problem(409, problem.code as Problem["code"], problem.message);
+  if (problem) throw itemProblem(problem);
   return results;
 }

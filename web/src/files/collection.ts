@@ -7,6 +7,7 @@ import type { Problem } from "../api/client";
 import { onEvents } from "../api/events";
 import type { PlacedEntry } from "../api/types";
 import type { Folder, FolderParams, RecentChanges, SortKey } from "./folder";
+import { sortEntries } from "./sort";
 
 /** Changes within this window trigger a single request. */
 const RELOAD_THROTTLE_MS = 500;
@@ -59,8 +60,14 @@ export function createCollection<Query>(
   /** Keeps the collection's own order until the user chooses another. */
   const sort = () => route().query.get("sort") as SortKey | null;
   const order = () => (route().query.get("order") === "desc" ? "desc" : "asc");
-  const items = createMemo(() => sortEntries(loaded()?.items ?? [], sort(), order()));
   const params = (): FolderParams => ({ project: "", path: "", sort: sort() ?? "none", order: order() });
+  const items = createMemo(() => {
+    const all = loaded()?.items ?? [];
+    if (params().sort === "none") return all;
+    const { compare } = new Intl.Collator("en", { numeric: true });
+    const byName = all.toSorted((a, b) => compare(a.name, b.name));
+    return sortEntries(byName, params());
+  });
   const folder: Folder = {
     params,
     total: () => loaded()?.items.length,
@@ -77,12 +84,4 @@ export function createCollection<Query>(
     setVisibleRange() {},
   };
   return { ...folder, loaded };
-}
-
-function sortEntries(items: PlacedEntry[], by: SortKey | null, order: "asc" | "desc"): PlacedEntry[] {
-  if (!by || by === "none") return items;
-  const sign = order === "asc" ? 1 : -1;
-  const compare = (a: PlacedEntry, b: PlacedEntry) =>
-    by === "size" ? a.size - b.size : a[by].localeCompare(b[by]);
-  return [...items].sort((a, b) => sign * compare(a, b));
 }

@@ -1,7 +1,7 @@
 // The start page: the files in a folder.
 
 import { Match, Show, Switch, createEffect, createMemo, createSignal, lazy, onCleanup } from "solid-js";
-import { route, navigate, updateQuery, folderUrl } from "../router";
+import { route, navigate, updateQuery, folderUrl, pageUrl } from "../router";
 import type { Entry } from "../api/types";
 import { isDetailsOpen, toggleDetails } from "../details/visibility";
 import { findProject } from "../layout/projects";
@@ -58,7 +58,8 @@ export function FilesPage() {
     else openFile(entry.name);
   }
 
-  const canWrite = () => (project()?.role ?? "viewer") !== "viewer";
+  const isMissing = () => folder.problem()?.code === "not-found";
+  const canWrite = () => !isMissing() && (project()?.role ?? "viewer") !== "viewer";
   createEffect(() => {
     const uploadTarget = { project: folder.params().project, path: path(), name: nameOf(path()) || name() };
     setShownFolder(canWrite() && !folder.params().at ? uploadTarget : undefined);
@@ -107,6 +108,18 @@ export function FilesPage() {
       />
       <SelectionBar selection={selection} commands={commands} />
       <Switch>
+        <Match when={isMissing()}>
+          <EmptyState title={texts().missing} text={texts().missingHint}>
+            <div class="row">
+              <a class="btn cta" href={pageUrl("deleted")}>
+                {coreTexts().layout.shell.deleted}
+              </a>
+              <a class="btn" href={project() ? folderUrl(name(), "") : pageUrl("")}>
+                {texts().allFiles}
+              </a>
+            </div>
+          </EmptyState>
+        </Match>
         <Match when={folder.problem()}>
           {(problem) => <ErrorState problem={problem()} onRetry={folder.reload} />}
         </Match>

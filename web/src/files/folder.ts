@@ -6,7 +6,6 @@ import { onEvents, type FileEvent } from "../api/events";
 import type { Entry, EntryPage } from "../api/types";
 import { isPointerBusy } from "../components/pointer";
 import { me } from "../session/session";
-import { naturalSort, MAX_NATURAL_SORT_ENTRIES } from "./natural-sort";
 import { parentOf } from "./paths";
 
 /** `none` keeps the original order of a list that is not a folder. */
@@ -28,6 +27,8 @@ export type RecentChanges = Map<string, { who: string | null; name: string }>;
 export type Folder = ReturnType<typeof createFolder>;
 
 const PAGE_SIZE = 100;
+/** The page size for a range of entries, which is the most that the server allows. */
+const RANGE_PAGE_SIZE = 1000;
 const MAX_PARALLEL_REQUESTS = 3;
 /** Remote changes within this window trigger a single request. */
 const RELOAD_THROTTLE_MS = 250;
@@ -69,13 +70,13 @@ export function createFolder(params: Accessor<FolderParams>) {
   onCleanup(onEvents(applyEvents));
   onCleanup(() => clearTimeout(reloadTimer));
 
-  function request(page: number, length = PAGE_SIZE): Promise<EntryPage> {
+  function request(offset: number, length = PAGE_SIZE): Promise<EntryPage> {
     const { project, path, sort, order } = params();
     const query = {
       path,
       sort: sort === "none" ? undefined : sort,
       order,
-      offset: page * PAGE_SIZE,
+      offset,
       limit: length,
     };
     return api.get("/api/projects/{project}/entries", { params: { project }, query });
@@ -91,37 +92,18 @@ export function createFolder(params: Accessor<FolderParams>) {
     const current = ++generation;
     pending.clear();
     try {
-      const { total, loaded } = await requestVisible();
+      const pageNumbers = visiblePages();
+      const responses = await Promise.all(pageNumbers.map((page) => request(page * PAGE_SIZE)));
       if (current !== generation) return;
       batch(() => {
         setProblem(undefined);
-        setTotal(total);
-        setPages(new Map(loaded.map(([page, items]) => [page, reuseUnchanged(items)])));
+        setTotal(responses[0]!.total);
+        setPages(new Map(pageNumbers.map((page, index) => [page, reuseUnchanged(responses[index]!.items)])));
       });
       loadMissing();
     } catch (error) {
       if (current === generation) setProblem(error as Problem);
     }
-  }
-
-  /** Fetches the visible pages, or all pages of a small folder, each with its page number. */
-  async function requestVisible(): Promise<{ total: number; loaded: [number, Entry[]][] }> {
-    const { sort, order } = params();
-    const pageNumbers = visiblePages();
-    const responses = await Promise.all(pageNumbers.map((page) => request(page)));
-    let listing = responses[0]!;
-    const isSmall = sort === "name" && listing.total <= MAX_NATURAL_SORT_ENTRIES;
-    if (isSmall && listing.items.length < listing.total) listing = await request(0, MAX_NATURAL_SORT_ENTRIES);
-    if (!isSmall || listing.items.length < listing.total) {
-      return {
-        total: listing.total,
-        loaded: pageNumbers.map((page, index) => [page, responses[index]!.items]),
-      };
-    }
-    const sorted = naturalSort(listing.items, order);
-    const slice = (page: number) => sorted.slice(page * PAGE_SIZE, (page + 1) * PAGE_SIZE);
-    const length = Math.floor(sorted.length / PAGE_SIZE) + 1;
-    return { total: sorted.length, loaded: Array.from({ length }, (_, page) => [page, slice(page)]) };
   }
 
   /** Reuses the existing objects for unchanged entries, so that their thumbnails stay on screen. */
@@ -142,7 +124,7 @@ export function createFolder(params: Accessor<FolderParams>) {
     const current = generation;
     pending.add(page);
     try {
-      const response = await request(page);
+      const response = await request(page * PAGE_SIZE);
       if (current !== generation) return;
       pending.delete(page);
       batch(() => {
@@ -206,14 +188,25 @@ export function createFolder(params: Accessor<FolderParams>) {
     }, RELOAD_THROTTLE_MS);
   }
 
-  /** Returns the entries in an inclusive index range, fetching them if necessary. */
-  async function getRange(first: number, last: number): Promise<Entry[]> {
+  /** Returns the entry at an index, or `undefined` until it has loaded. */
+  const row = (index: number) => pages().get(Math.floor(index / PAGE_SIZE))?.[index % PAGE_SIZE];
+
+  /**
+   * Returns the entries in an inclusive index range, fetching them if necessary. Before each request,
+   * `onProgress` receives the number of entries so far, and can throw to stop.
+   */
+  async function getRange(first: number, last: number, onProgress?: (count: number) => void) {
     const found: Entry[] = [];
-    for (let page = Math.floor(first / PAGE_SIZE); page * PAGE_SIZE <= last; page++) {
-      const items = pages().get(page) ?? (await request(page)).items;
-      found.push(
-        ...items.filter((_, index) => index + page * PAGE_SIZE >= first && index + page * PAGE_SIZE <= last),
-      );
+    for (let index = first; index <= last; index = first + found.length) {
+      const loaded = row(index);
+      if (loaded) {
+        found.push(loaded);
+        continue;
+      }
+      onProgress?.(found.length);
+      const { items } = await request(index, Math.min(last + 1 - index, RANGE_PAGE_SIZE));
+      if (items.length === 0) break;
+      found.push(...items);
     }
     return found;
   }
@@ -237,8 +230,7 @@ export function createFolder(params: Accessor<FolderParams>) {
     indexOf,
     /** The loaded pages by number. This signal changes whenever entries load. */
     pages,
-    /** Returns the entry at an index, or `undefined` until it has loaded. */
-    row: (index: number) => pages().get(Math.floor(index / PAGE_SIZE))?.[index % PAGE_SIZE],
+    row,
     /** Records which rows are visible, and loads any that are missing. */
     setVisibleRange(first: number, last: number) {
       visibleRange = { first, last };

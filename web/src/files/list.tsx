@@ -57,11 +57,11 @@ export function FileList(props: FileListProps) {
             <Icon name="check" small />
           </button>
         </span>
-        <span role="presentation" />
+        <span role="presentation" class="desktop-only" />
         <ColumnHeader folder={props.folder} key="name">
           {texts().name}
         </ColumnHeader>
-        <span role="columnheader">
+        <span role="columnheader" class="desktop-only">
           <Show
             when={props.folder.params().at}
             fallback={<span classList={{ "sr-only": !hasLocations() }}>{texts().location}</span>}

@@ -38,6 +38,14 @@ export function displayName(name: string): string {
   return escapeControlChars(name).replace(/[\u2028-\u202e\u2066-\u2069]/g, "\ufffd");
 }
 
+/** Splits off the ending of a long name, which stays visible when the rest is truncated. */
+export function splitEnding(name: string): [start: string, ending?: string] {
+  // Split only before an ASCII character and outside right-to-left text, where no glyphs can be joined.
+  const parts =
+    name.length < 20 || /[\u0590-\u08ff]/.test(name) ? null : name.match(/^(.{12,}?)([ -~].{0,11})$/u);
+  return parts ? [parts[1]!, parts[2]] : [name];
+}
+
 /** Replaces control characters with their symbols, such as `␊` for a line feed. */
 export function escapeControlChars(name: string): string {
   // oxlint-disable-next-line no-control-regex -- control characters are what this replaces

@@ -11,7 +11,7 @@ import { Badges } from "../sharing/badges";
 import type { Drag } from "./drag";
 import type { Folder } from "./folder";
 import { onLongPress } from "./long-press";
-import { escapeControlChars, projectOf, stemLength, displayName } from "./paths";
+import { escapeControlChars, projectOf, splitEnding, stemLength, displayName } from "./paths";
 import type { Selection } from "./selection";
 import { Thumbnail } from "./thumbnail";
 import { LocationCell, hostDeviceText } from "./location-cell";
@@ -160,6 +160,8 @@ function Name(props: { list: RowList; index: number; entry: Entry }) {
   const [list, index] = untrack(() => [props.list, props.index]);
   const project = () => projectOf(props.entry, list.folder.params().project);
   const href = () => folderUrl(project(), props.entry.path, list.folder.params().at);
+  const name = () => displayName(props.entry.name);
+  const parts = createMemo(() => splitEnding(name()));
 
   /** Clicking the name opens the entry, unless a modifier key is held or a touch selection is in progress. */
   function onClick(event: MouseEvent) {
@@ -173,8 +175,9 @@ function Name(props: { list: RowList; index: number; entry: Entry }) {
 
   return (
     <span class="name">
-      <a href={href()} tabindex="-1" draggable={false} onClick={onClick}>
-        {displayName(props.entry.name)}
+      <a href={href()} tabindex="-1" draggable={false} aria-label={parts()[1] && name()} onClick={onClick}>
+        <span>{parts()[0]}</span>
+        {parts()[1]}
       </a>
       <Show when={list.subtitleOf}>
         <small class="muted truncate desktop-only">{list.subtitleOf!(props.entry)}</small>

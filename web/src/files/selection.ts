@@ -1,8 +1,10 @@
 // A folder's selected entries, and the active entry that the keyboard acts on. Both are tracked by ID, so
 // they survive when others add, rename or remove entries.
 
-import { createEffect, createMemo, createSignal, on, untrack } from "solid-js";
+import { createEffect, createMemo, createSignal, on, onCleanup, untrack } from "solid-js";
 import type { Entry } from "../api/types";
+import { hideProgress, showError, showProgress } from "../components/toasts";
+import { coreTexts } from "../i18n";
 import type { Folder } from "./folder";
 
 export type Selection = ReturnType<typeof createSelection>;
@@ -15,6 +17,10 @@ export function createSelection(folder: Folder) {
   let selectWhenLoaded = false;
   /** The start of a range selection. */
   let anchor = 0;
+  /** Stops the range selection that is still loading, so that it cannot replace a later selection. */
+  let loading: AbortController | undefined;
+  const stopLoading = () => loading?.abort();
+  createEffect(on(folder.params, () => onCleanup(stopLoading)));
 
   const folderKey = createMemo(() =>
     [folder.params().project, folder.params().path, folder.params().at].join("\n"),
@@ -50,6 +56,24 @@ export function createSelection(folder: Folder) {
     setActiveIndex(index);
   }
 
+  /** Selects an inclusive index range, and shows the progress if entries have to be loaded. */
+  async function selectRange(first: number, last: number) {
+    stopLoading();
+    const controller = (loading = new AbortController());
+    const { signal } = controller;
+    try {
+      const all = await folder.getRange(first, last, (count) => {
+        signal.throwIfAborted();
+        signal.addEventListener("abort", hideProgress);
+        showProgress(coreTexts().files.selectionBar.selecting(count, last + 1 - first), stopLoading);
+      });
+      if (!signal.aborted) setSelected(new Map(all.map(byId)));
+    } catch (error) {
+      if (!signal.aborted) showError(error);
+    }
+    controller.abort();
+  }
+
   const byId = (entry: Entry) => [entry.id, entry] as const;
 
   return {
@@ -59,6 +83,7 @@ export function createSelection(folder: Folder) {
     has: (id: string) => selected().has(id),
     /** Makes an entry active and the only selected one. If `shouldSelect` is false, selects nothing. */
     selectOnly(index: number, shouldSelect = true) {
+      stopLoading();
       const entry = folder.row(index);
       anchor = index;
       setActive(index);
@@ -66,6 +91,7 @@ export function createSelection(folder: Folder) {
       setSelected(new Map(entry && shouldSelect ? [byId(entry)] : []));
     },
     toggle(index: number) {
+      stopLoading();
       const entry = folder.row(index);
       anchor = index;
       setActive(index);
@@ -75,15 +101,11 @@ export function createSelection(folder: Folder) {
       setSelected(next);
     },
     /** Selects the range from the anchor to `index`. */
-    async extendTo(index: number) {
+    extendTo(index: number) {
       setActive(index);
-      const all = await folder.getRange(Math.min(anchor, index), Math.max(anchor, index));
-      setSelected(new Map(all.map(byId)));
+      return selectRange(Math.min(anchor, index), Math.max(anchor, index));
     },
-    async selectAll() {
-      const all = await folder.getRange(0, (folder.total() ?? 0) - 1);
-      setSelected(new Map(all.map(byId)));
-    },
-    clear: () => setSelected(new Map()),
+    selectAll: () => selectRange(0, (folder.total() ?? 0) - 1),
+    clear: () => (stopLoading(), setSelected(new Map())),
   };
 }

@@ -1,15 +1,14 @@
-// Natural sort order: folders first, `a` next to `A`, and 2 before 10. The server sorts by bytes, which lets
-// it start anywhere among a million names, so only small folders are sorted this way.
+// Reorders lists that are loaded in full, the way the server orders a folder.
 
 import type { Entry } from "../api/types";
+import type { FolderParams } from "./folder";
 
-/** The largest folder that is loaded in full. */
-export const MAX_NATURAL_SORT_ENTRIES = 500;
-
-const { compare } = new Intl.Collator(undefined, { numeric: true });
-
-export function naturalSort(entries: Entry[], order: "asc" | "desc"): Entry[] {
+/** Sorts entries that are given in name order. Folders come first in both directions. */
+export function sortEntries<Item extends Entry>(byName: Item[], { sort, order }: FolderParams): Item[] {
+  const value = (entry: Entry) => (sort === "size" ? entry.size : Date.parse(entry.modified_at));
   const rank = (entry: Entry) => (entry.type === "folder" ? 0 : 1);
-  const sign = order === "asc" ? 1 : -1;
-  return entries.toSorted((a, b) => rank(a) - rank(b) || sign * compare(a.name, b.name));
+  const sorted = [...byName];
+  if (sort !== "name") sorted.sort((a, b) => value(a) - value(b));
+  if (order === "desc") sorted.reverse();
+  return sorted.sort((a, b) => rank(a) - rank(b));
 }

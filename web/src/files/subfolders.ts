@@ -5,9 +5,8 @@ const MAX_FOLDERS = 1000;
 
 /** Returns a folder's subfolders, sorted by name. */
 export async function listSubfolders(project: string, path: string): Promise<Entry[]> {
-  // Folders have size 0, so sorting by size puts them on the first page however many files there are.
-  const query = { path, sort: "size", limit: MAX_FOLDERS } as const;
+  // Folders come first, so they are on the first page however many files there are.
+  const query = { path, limit: MAX_FOLDERS };
   const page = await api.get("/api/projects/{project}/entries", { params: { project }, query });
-  const folders = page.items.filter((entry) => entry.type === "folder");
-  return folders.sort((a, b) => a.name.localeCompare(b.name));
+  return page.items.filter((entry) => entry.type === "folder");
 }

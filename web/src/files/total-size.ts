@@ -4,10 +4,13 @@ import { createEffect, createSignal, on, onCleanup, type Accessor } from "solid-
 import { api } from "../api/client";
 import { onEvents } from "../api/events";
 
-/** The delay before the first request, which lets the rows load first. */
-const INITIAL_DELAY_MS = 200;
-/** The pause between a response and the next request. */
-const INTERVAL_MS = 2000;
+/** The delay before a request, which lets the rows load first. */
+const DELAY_MS = 200;
+/** After a response, pause for this many times as long as the request took, up to a limit. */
+const PAUSE_FACTOR = 20;
+const MAX_PAUSE_MS = 2000;
+
+const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 
 /** Returns the size in bytes, or `undefined` while it is not known. */
 export function createTotalSize(folder: Accessor<{ project: string; path: string }>) {
@@ -21,29 +24,31 @@ export function createTotalSize(folder: Accessor<{ project: string; path: string
       let isLoading = false;
 
       /** Sends one request at a time, because a large folder keeps the server busy for a while. */
-      async function loadAfter(delay: number) {
+      async function load() {
         isStale = true;
         if (isLoading) return;
         isLoading = true;
-        for (; isStale; delay = INTERVAL_MS) {
-          await new Promise((resolve) => setTimeout(resolve, delay));
+        while (isStale) {
+          await sleep(DELAY_MS);
           if (!isActive) return;
           isStale = false;
+          const started = performance.now();
           // The file list already reports a folder that cannot be read.
           const entry = await api
             .get("/api/projects/{project}/files/{path}", { params, query: { meta: true } })
             .catch(() => undefined);
           if (isActive) setBytes(entry?.total_size ?? undefined);
+          await sleep(Math.min(PAUSE_FACTOR * (performance.now() - started), MAX_PAUSE_MS));
         }
         isLoading = false;
       }
 
       setBytes(undefined);
-      void loadAfter(INITIAL_DELAY_MS);
+      void load();
       onCleanup(() => (isActive = false));
       onCleanup(
         onEvents((events) => {
-          if (!events || events.some((event) => event.project === project)) void loadAfter(INTERVAL_MS);
+          if (!events || events.some((event) => event.project === project)) void load();
         }),
       );
     }),

@@ -10,16 +10,9 @@ export async function findIndexByPrefix(folder: Folder, prefix: string): Promise
   const loaded = [...folder.pages().values()].flat();
   const { project, path, sort, order } = folder.params();
   if (loaded.length < folder.total()! && sort === "name" && !prefix.includes("/")) {
-    // The server sorts uppercase before lowercase, so try each common capitalization.
-    const [lower, upper] = [prefix.toLowerCase(), prefix.toUpperCase()];
-    for (const from of new Set([prefix, lower, upper[0] + lower.slice(1), upper])) {
-      const query = { path, from, limit: 1 };
-      const { items, offset, total } = await api.get("/api/projects/{project}/entries", {
-        params: { project },
-        query,
-      });
-      if (matches(items[0])) return order === "asc" ? offset : total - 1 - offset;
-    }
+    const query = { path, order, from: prefix, limit: 1 };
+    const page = await api.get("/api/projects/{project}/entries", { params: { project }, query });
+    if (matches(page.items[0])) return page.offset;
   }
   const found = loaded.find(matches);
   return found && folder.indexOf(found.id);

@@ -78,9 +78,7 @@ export function Action(props: ActionProps) {
       <Show when={problem()}>
         {(problem) => (
           <p class="danger" role="alert">
-            {problem().status === 0 ? coreTexts().components.toasts.offline : problem().message}
-            <br />
-            <small>{problem().hint}</small>
+            {problem().message}
           </p>
         )}
       </Show>

@@ -4,7 +4,7 @@ import { batch, createEffect, createMemo, createSignal, on, onCleanup, type Acce
 import type { Problem } from "../api/client";
 import { onEvents } from "../api/events";
 import type { Entry } from "../api/types";
-import { naturalSort, MAX_NATURAL_SORT_ENTRIES } from "../files/natural-sort";
+import { sortEntries } from "../files/sort";
 import type { Folder, FolderParams, RecentChanges } from "../files/folder";
 import { compareWithPresent, deletedSince, type Comparison, type Deletions } from "./compare";
 
@@ -75,12 +75,4 @@ export function createSnapshot(params: Accessor<SnapshotParams>) {
     setVisibleRange() {},
   };
   return { ...folder, params, compared: (entry: Entry) => byPath().get(entry.path), deletions };
-}
-
-/** Sorts on the client, because the server returns snapshots only in name order. */
-function sortEntries(entries: Entry[], { sort, order }: FolderParams): Entry[] {
-  if (sort === "name" && entries.length <= MAX_NATURAL_SORT_ENTRIES) return naturalSort(entries, order);
-  const value = (entry: Entry) => (sort === "size" ? entry.size : Date.parse(entry.modified_at));
-  const ascending = sort === "name" ? entries : entries.toSorted((a, b) => value(a) - value(b));
-  return order === "desc" ? ascending.toReversed() : ascending;
 }

@@ -1,6 +1,6 @@
 // The German catalog.
 
-import { formatDate, formatNumber } from "../format";
+import { formatDate, formatNumber, formatSize } from "../format";
 import type { CoreTexts, FeatureTexts } from ".";
 
 export const name = "Deutsch";
@@ -18,14 +18,11 @@ export const core: CoreTexts = {
       undone: "Rückgängig gemacht",
       cancel: "Abbrechen",
       close: "Schließen",
-      offline: "Der Server ist nicht erreichbar.",
-      later: "Versuche es noch einmal, wenn die Verbindung zurück ist.",
     },
     states: {
       retry: "Noch einmal versuchen",
       details: "Einzelheiten",
       request: "Anfrage",
-      offline: "Der Server ist nicht erreichbar.",
     },
   },
 
@@ -62,6 +59,9 @@ export const core: CoreTexts = {
     },
     breadcrumbs: { path: "Pfad" },
     page: {
+      missing: "Diesen Ordner gibt es nicht",
+      missingHint: "Sieh nach, ob er verschoben oder gelöscht wurde.",
+      allFiles: "Alle Dateien",
       empty: "Hier ist noch nichts",
       drop: "Ziehe Dateien oder ganze Ordner auf diese Seite.",
       add: "Dateien hinzufügen",
@@ -96,6 +96,7 @@ export const core: CoreTexts = {
     },
     newFolder: { title: "Neuer Ordner", name: "Name", create: "Ordner anlegen" },
     selectionBar: {
+      selecting: (n, total) => `Wird ausgewählt: ${formatNumber(n)} von ${formatNumber(total)}`,
       selected: (n) => `${formatNumber(n)} ausgewählt`,
       download: "Herunterladen",
       move: "Verschieben",
@@ -181,6 +182,37 @@ export const core: CoreTexts = {
     },
   },
 
+  problems: {
+    offline: "Der Server ist nicht erreichbar. Versuche es noch einmal, wenn die Verbindung zurück ist.",
+    other: "Das hat nicht geklappt. Versuche es noch einmal oder frage deinen Admin.",
+    badName: "Ein Name darf kein „/“ und nicht nur Punkte enthalten. Wähle einen anderen.",
+    codes: {
+      "not-found": "Das gibt es nicht mehr. Sieh nach, ob es verschoben oder gelöscht wurde.",
+      exists: "Dieser Name ist schon vergeben. Wähle einen anderen.",
+      "name-taken": "Dieser Name ist schon vergeben. Wähle einen anderen.",
+      "name-too-long": "Dieser Name ist zu lang. Wähle einen kürzeren.",
+      invalid: "Das geht nicht. Prüfe deine Eingabe.",
+      denied: "Das ist nicht erlaubt.",
+      "role-required": "Dir fehlt die Berechtigung. Frage einen Besitzer des Projekts.",
+      locked: "Jemand bearbeitet diese Datei. Versuche es später noch einmal.",
+      conflict: "Das wurde inzwischen geändert. Prüfe es und versuche es noch einmal.",
+      "too-large": "Das ist zu groß für den Server. Frage deinen Admin.",
+      "no-space": "Die Festplatte des Servers ist voll. Frage deinen Admin.",
+      "quota-exceeded": ({ max }) =>
+        `Der Platz reicht nicht${max ? ` (erlaubt sind ${formatSize(max)})` : ""}. Lösche Dateien oder bitte um mehr Platz.`,
+      "rate-limited": "Zu viele Versuche. Versuche es später noch einmal.",
+      unavailable: "Das ist gerade nicht erreichbar. Versuche es später noch einmal.",
+      "invalid-credentials": "Name oder Passwort ist falsch.",
+      "password-length": ({ min, max }) => `Ein Passwort braucht ${min} bis ${max} Zeichen.`,
+      "second-factor-wrong": "Dieser Code ist falsch. Gib den nächsten ein.",
+      "link-expired": "Dieser Link gilt nicht mehr. Bitte um einen neuen.",
+      "link-full": "Dieser Link nimmt keine Dateien mehr an. Bitte um einen neuen.",
+      "user-not-found": "Niemand hat diesen Namen. Prüfe deine Eingabe.",
+      "already-member": "Diese Person ist schon Mitglied.",
+      "last-owner": "Jedes Projekt braucht einen Besitzer. Wähle zuerst einen anderen.",
+    },
+  },
+
   session: {
     welcome: { welcome: (project) => `Willkommen in ${project}. Hier sind die Dateien.` },
     firstPassword: {
@@ -201,7 +233,6 @@ export const core: CoreTexts = {
       passkey: "Passkey benutzen",
       more: "Das Passwort reicht nicht. Gib einen Code ein, oder benutze deinen Passkey.",
       wrong: "Name oder Passwort ist falsch.",
-      offline: "Der Server ist nicht erreichbar.",
       with: (provider) => `Mit ${provider} anmelden`,
       rooms: "Du hast einen Code? Dateien empfangen",
       ended: "Du wurdest abgemeldet. Melde dich an, dann geht es weiter.",
@@ -745,7 +776,23 @@ export const features: FeatureTexts = {
       download: "Deinen Text herunterladen",
     },
     newText: { name: "Name", create: "Datei anlegen" },
-    pdf: { page: (at, total) => `Seite ${formatNumber(at)} von ${formatNumber(total)}` },
+    loading: "Wird geladen",
+    office: {
+      note: (isPartial) =>
+        `Diese Vorschau zeigt nur ${isPartial ? "einen Teil des Textes" : "den Text"}, ohne Formatierung und Bilder. Lade die Datei herunter, um alles zu sehen.`,
+    },
+    pdf: {
+      page: (at, total) => `Seite ${formatNumber(at)} von ${formatNumber(total)}`,
+      pageNumber: "Seite",
+      zoomIn: "Vergrößern",
+      zoomOut: "Verkleinern",
+      find: "Im Dokument suchen",
+      previous: "Voriger Treffer",
+      next: "Nächster Treffer",
+      noMatches: "Keine Treffer",
+      print: "Drucken",
+      cannotPrint: "Lade die Datei herunter, um sie zu drucken.",
+    },
     text: {
       hint: "Klicke in den Text, um ihn zu ändern",
       unsaved: "Noch nicht gespeichert",

@@ -1,7 +1,7 @@
 // The English catalog. It defines the keys and parameters that every other catalog must have.
 
-import type { Schemas } from "../api/types";
-import { formatDate, formatNumber } from "../format";
+import type { ProblemParams, Schemas } from "../api/types";
+import { formatDate, formatNumber, formatSize } from "../format";
 
 /** The name in the language picker. */
 export const name = "English";
@@ -20,14 +20,11 @@ export const core = {
       undone: "Undone",
       cancel: "Cancel",
       close: "Close",
-      offline: "Cannot reach the server.",
-      later: "Try again when you’re back online.",
     },
     states: {
       retry: "Try again",
       details: "Details",
       request: "Request",
-      offline: "Cannot reach the server.",
     },
   },
 
@@ -64,6 +61,9 @@ export const core = {
     },
     breadcrumbs: { path: "Path" },
     page: {
+      missing: "This folder does not exist",
+      missingHint: "Check whether it was moved or deleted.",
+      allFiles: "All files",
       empty: "Nothing here yet",
       drop: "Drop files or whole folders anywhere on this page.",
       add: "Add files",
@@ -98,6 +98,7 @@ export const core = {
     },
     newFolder: { title: "New folder", name: "Name", create: "Create folder" },
     selectionBar: {
+      selecting: (n: number, total: number) => `Selecting: ${formatNumber(n)} of ${formatNumber(total)}`,
       selected: (n: number) => `${formatNumber(n)} selected`,
       download: "Download",
       move: "Move",
@@ -185,6 +186,37 @@ export const core = {
     },
   },
 
+  problems: {
+    offline: "Cannot reach the server. Try again when you’re back online.",
+    other: "Something went wrong. Try again, or ask your admin.",
+    badName: "A name cannot contain “/” or be only dots. Choose another one.",
+    codes: {
+      "not-found": "This no longer exists. Check whether it was moved or deleted.",
+      exists: "This name is already taken. Choose another one.",
+      "name-taken": "This name is already taken. Choose another one.",
+      "name-too-long": "This name is too long. Choose a shorter one.",
+      invalid: "That is not possible. Check what you entered.",
+      denied: "That is not allowed.",
+      "role-required": "You don’t have permission. Ask an owner of the project.",
+      locked: "Someone is editing this file. Try again later.",
+      conflict: "This has changed in the meantime. Check it and try again.",
+      "too-large": "This is too large for the server. Ask your admin.",
+      "no-space": "The server’s disk is full. Ask your admin.",
+      "quota-exceeded": ({ max }: ProblemParams) =>
+        `Not enough space${max ? ` (the limit is ${formatSize(max)})` : ""}. Delete files, or ask for more space.`,
+      "rate-limited": "Too many attempts. Try again later.",
+      unavailable: "This is not available right now. Try again later.",
+      "invalid-credentials": "Wrong name or password.",
+      "password-length": ({ min, max }: ProblemParams) => `A password needs ${min} to ${max} characters.`,
+      "second-factor-wrong": "This code is wrong. Enter the next one.",
+      "link-expired": "This link no longer works. Ask for a new one.",
+      "link-full": "This link accepts no more files. Ask for a new one.",
+      "user-not-found": "Nobody has this name. Check the spelling.",
+      "already-member": "This person is already a member.",
+      "last-owner": "Every project needs an owner. Choose another one first.",
+    } satisfies Partial<Record<Schemas["ErrorCode"], unknown>>,
+  },
+
   session: {
     welcome: { welcome: (project: string) => `Welcome to ${project}. Its files are here.` },
     firstPassword: {
@@ -205,7 +237,6 @@ export const core = {
       passkey: "Use a passkey",
       more: "One more step: enter a code or use your passkey.",
       wrong: "Wrong name or password.",
-      offline: "Cannot reach the server.",
       with: (provider: string) => `Log in with ${provider}`,
       rooms: "Got a code? Receive files",
       ended: "You were logged out. Log in to pick up where you left off.",
@@ -748,7 +779,23 @@ export const features = {
       download: "Download your text",
     },
     newText: { name: "Name", create: "Create file" },
-    pdf: { page: (at: number, total: number) => `Page ${formatNumber(at)} of ${formatNumber(total)}` },
+    loading: "Loading",
+    office: {
+      note: (isPartial: boolean) =>
+        `This preview shows only ${isPartial ? "part of " : ""}the text, without formatting or images. Download the file to see everything.`,
+    },
+    pdf: {
+      page: (at: number, total: number) => `Page ${formatNumber(at)} of ${formatNumber(total)}`,
+      pageNumber: "Page",
+      zoomIn: "Zoom in",
+      zoomOut: "Zoom out",
+      find: "Find in document",
+      previous: "Previous match",
+      next: "Next match",
+      noMatches: "No matches",
+      print: "Print",
+      cannotPrint: "Download this file to print it.",
+    },
     text: {
       hint: "Click the text to edit it",
       unsaved: "Not saved yet",

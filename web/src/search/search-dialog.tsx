@@ -15,7 +15,7 @@ import {
   createSearch,
   rememberSearch,
   recentSearches,
-  splitAtMatch,
+  splitAtMatches,
   type KindFilter,
   type SearchQuery,
 } from "./search";
@@ -170,14 +170,12 @@ function Chip(props: { name: string; isActive: boolean; onToggle: (isActive: boo
 }
 
 function Hit(props: { entry: PlacedEntry; q: string }) {
-  const parts = () => splitAtMatch(displayName(nameOf(props.entry.path)), props.q);
+  const parts = () => splitAtMatches(displayName(nameOf(props.entry.path)), props.q);
   return (
     <>
       <Icon {...iconOf(props.entry)} />
       <span class="grow truncate">
-        {parts()[0]}
-        <mark>{parts()[1]}</mark>
-        {parts()[2]}
+        <For each={parts()}>{(part, index) => <>{index() % 2 ? <mark>{part}</mark> : part}</>}</For>
         <br />
         <small class="muted">{formatLocation(props.entry)}</small>
       </span>

@@ -50,18 +50,24 @@ export function rememberSearch(q: string) {
   setHistory(next);
 }
 
-/** Splits a name into the text before the match, the match, and the text after it. */
-export function splitAtMatch(name: string, q: string): [string, string, string] {
+/** Splits a name into parts, of which the second, the fourth and so on match a word of the query. */
+export function splitAtMatches(name: string, q: string): string[] {
   // The server ignores case and accents. Normalize each character separately, so that the indexes still line
   // up.
   const fold = (text: string) =>
     Array.from(text, (letter) => letter.normalize("NFKD").replace(/\p{M}/gu, "").toLowerCase() || letter);
-  const [letters, wanted] = [fold(name), fold(q.trim())];
-  const at = letters.findIndex((_, start) =>
-    wanted.every((letter, step) => letters[start + step] === letter),
-  );
-  if (at < 0 || wanted.length === 0) return [name, "", ""];
-  const chars = Array.from(name);
-  const end = at + wanted.length;
-  return [chars.slice(0, at).join(""), chars.slice(at, end).join(""), chars.slice(end).join("")];
+  const letters = fold(name);
+  const isMatch = letters.map(() => false);
+  for (const word of q.split(/\s+/).map(fold)) {
+    const at = letters.findIndex((_, start) =>
+      word.every((letter, step) => letters[start + step] === letter),
+    );
+    if (at >= 0) isMatch.fill(true, at, at + word.length);
+  }
+  const parts = [""];
+  for (const [index, letter] of Array.from(name).entries()) {
+    if (isMatch[index] !== (isMatch[index - 1] ?? false)) parts.push("");
+    parts[parts.length - 1] += letter;
+  }
+  return parts;
 }

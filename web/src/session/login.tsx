@@ -65,9 +65,7 @@ function LoginForm(props: { user?: string }) {
   }
 
   function describeFailure(error: Error): string {
-    if (!(error instanceof Problem)) return error.message;
-    if (error.status === 0) return texts().offline;
-    if (error.status !== 401) return error.message;
+    if (!(error instanceof Problem) || error.status !== 401) return error.message;
     const requiresCode = error.code === "second-factor-required";
     const isFirst = requiresCode && !needsCode();
     setNeedsCode((was) => was || requiresCode);

@@ -86,13 +86,12 @@ export async function uploadOnce(upload: Upload, signal: AbortSignal, onProgress
 function toProblem(error: Error | DetailedError): Error {
   if (!("originalRequest" in error)) return error;
   const response = error.originalResponse;
-  if (!response) return new Problem(0, "unavailable", error.message);
-  let body: { code?: Problem["code"]; detail?: string; hint?: string } = {};
+  if (!response) return Problem.from(0);
+  let body = {};
   try {
     body = JSON.parse(response.getBody());
   } catch {
     // The response may come from a proxy.
   }
-  const { code = "internal", detail = error.message, hint } = body;
-  return new Problem(response.getStatus(), code, detail, hint);
+  return Problem.from(response.getStatus(), body);
 }

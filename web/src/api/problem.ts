@@ -1,0 +1,44 @@
+// Explains failed requests in the user's language, based on the server's error codes.
+
+import { coreTexts } from "../i18n";
+import type { ProblemParams, Schemas } from "./types";
+
+type Code = Schemas["ErrorCode"];
+
+/** These codes have many causes, which only the server's own text tells apart. */
+const VAGUE_CODES = ["invalid", "denied"];
+
+/** Why a request failed. Branch on `code`. `message` tells the user what happened and what to do next. */
+export class Problem extends Error {
+  constructor(
+    /** The HTTP status, or 0 if the server is unreachable. */
+    readonly status: number,
+    readonly code: Code,
+    message: string,
+    /** The server's own description, in English. */
+    readonly detail?: string,
+    /** Identifies the request in the server's log. */
+    readonly requestId?: string,
+  ) {
+    super(message);
+  }
+
+  /** Creates a problem from an error response. The body is empty if the response came from a proxy. */
+  static from(
+    status: number,
+    body: { code?: string; detail?: string; params?: ProblemParams } = {},
+    requestId?: string,
+  ): Problem {
+    const { code = codeForStatus(status), detail, params = {} } = body;
+    const { codes, offline, other } = coreTexts().problems;
+    const text = status === 0 ? offline : codes[code as keyof typeof codes];
+    let message = typeof text === "function" ? text(params) : (text ?? other);
+    if (detail && (!text || VAGUE_CODES.includes(code))) message += ` (${detail})`;
+    return new Problem(status, code as Code, message, detail, requestId);
+  }
+}
+
+function codeForStatus(status: number): Code {
+  if (status === 413) return "too-large";
+  return [0, 502, 503, 504].includes(status) ? "unavailable" : "internal";
+}
