@@ -12,8 +12,8 @@ const ADMIN_FILES = /server-page/;
 /** Rooms have their own limit: their word list and Argon2 alone take 8 KB, and few visits need them. */
 const MAX_ROOMS_BYTES = 35_000;
 const ROOM_FILES = /room/;
-/** Large libraries that load only when a document is opened. Markdown alone would take a tenth of the total. */
-export const EXEMPT_FILES = /pdf|highlight|markdown/;
+/** The readers that load only when a document is opened. Markdown alone would take a tenth of the total. */
+export const EXEMPT_FILES = /pdf|highlight|markdown|office/;
 /** Matches the module ID of one part of a catalog. See `src/i18n/load.ts`. */
 const CATALOG_MODULE = /\/i18n\/(?<language>\w\w)\.ts\?(?<part>core|features)/;
 

@@ -1,8 +1,9 @@
-// Markdown, code and PDF files in the viewer.
+// Markdown, code, PDF and office files in the viewer.
 
 import assert from "node:assert/strict";
+import { readFile } from "node:fs/promises";
 import { after, afterEach, before, test } from "node:test";
-import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
+import { assertAccessible, assertNoFaults, logIn, routeFirst, startBrowser } from "./browser.mjs";
 import { pdf } from "./pdf.mjs";
 import { startServer } from "./server.mjs";
 
@@ -94,4 +95,79 @@ for (const size of ["desktop", "phone"]) {
     await page.getByRole("dialog", { name: "damaged.pdf" }).getByText("No preview available.").waitFor();
     assertNoFaults(page);
   });
+
+  test(`a PDF has page numbers, zoom and search on a ${size}`, async () => {
+    const page = await open("?open=book.pdf", { size });
+    const sheet = (at) => page.getByRole("group", { name: `Page ${at} of 30` });
+    const number = page.getByRole("textbox", { name: "Page" });
+    await number.fill("12");
+    await number.press("Enter");
+    await sheet(12).getByText("Chapter 12.").waitFor();
+    const { width, y } = await sheet(12).boundingBox();
+    await page.getByRole("button", { name: "Zoom in" }).click();
+    const zoomed = await sheet(12).boundingBox();
+    assert.ok(Math.abs(zoomed.width - 1.25 * width) < 1 && Math.abs(zoomed.y - y) < 2);
+    assert.equal(await number.inputValue(), "12");
+
+    await page.keyboard.press("Control+f");
+    await page.keyboard.type("chapter 3");
+    await page.getByText("1 / 2").waitFor();
+    await sheet(3).locator("mark.current").waitFor();
+    await page.keyboard.press("Enter");
+    await sheet(30).locator("mark.current").waitFor();
+    await page.waitForFunction((field) => field.value === "30", await number.elementHandle());
+    await assertAccessible(page);
+    await page.keyboard.type(" (");
+    await page.getByText("No matches").waitFor();
+    await page.keyboard.press("Escape");
+    await page.getByText("No matches").waitFor({ state: "detached" });
+    assert.match(page.url(), /open=book/);
+    assertNoFaults(page);
+  });
 }
+
+test("a PDF shows a spinner while it loads, and prints one sheet per page", async () => {
+  await server.put("Club/flyer.pdf", pdf(["One", "Two", "Three"]));
+  const page = await open("/Club", { hasWorker: false });
+  const spinner = page.getByRole("progressbar", { name: "Loading" });
+  await routeFirst(page, "**/files/Club/flyer.pdf", (route) =>
+    spinner.waitFor().then(() => route.continue()),
+  );
+  await page.getByRole("link", { name: "flyer.pdf" }).click();
+  await page.evaluate(() => void (window.print = () => (window.hasPrinted = true)));
+  await page.getByRole("button", { name: "Print" }).click();
+  await page.waitForFunction(() => window.hasPrinted);
+  const printed = (await page.pdf()).toString("latin1");
+  assert.equal(printed.match(/\/Type \/Page\b/g).length, 3);
+  assertNoFaults(page);
+});
+
+test("office documents show their text and tables, unless they inflate beyond the limit", async () => {
+  const rules = ["Club rules", "Grüße <b>to all", "Oars", "8"];
+  const trips = ["trips", "Day", "Note", "Out", "Back", "2026-03-14", "", "12.5", "12.5"];
+  // LibreOffice wrote these files.
+  const expected = {
+    "rules.docx": rules,
+    "rules.odt": rules,
+    "talk.odp": ["page1", "Welcome", "page2", "Goodbye"],
+    "talk.pptx": ["1", "Welcome", "2", "Goodbye"],
+    "trips.ods": trips,
+    "trips.xlsx": trips,
+  };
+  await server.send("MKCOL", "/dav/home/Office");
+  for (const name of ["bomb.odt", ...Object.keys(expected)])
+    await server.put(`Office/${name}`, await readFile(new URL(`office/${name}`, import.meta.url)));
+  const page = await open("/Office?open=bomb.odt");
+  await page.getByText("No preview available.").waitFor();
+  for (const [name, texts] of Object.entries(expected)) {
+    await page.keyboard.press("ArrowRight");
+    const preview = page.getByRole("article", { name });
+    await preview.waitFor();
+    assert.deepEqual(await preview.locator("p, td").allTextContents(), texts, name);
+  }
+  await page.getByText("This preview shows only the text").waitFor();
+  const paper = await page.getByRole("article").evaluate((shown) => getComputedStyle(shown).backgroundColor);
+  assert.equal(paper, "rgb(255, 255, 255)", "documents follow the light theme");
+  await assertAccessible(page);
+  assertNoFaults(page);
+});

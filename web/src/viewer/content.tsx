@@ -1,6 +1,6 @@
 // Previews a file's content, if the browser can display it.
 
-import { Match, Show, Switch, createSignal, lazy, untrack, type JSX } from "solid-js";
+import { Match, Show, Suspense, Switch, createSignal, lazy, untrack, type JSX } from "solid-js";
 import { contentUrl } from "../api/client";
 import type { Entry } from "../api/types";
 import type { FolderParams } from "../files/folder";
@@ -9,12 +9,14 @@ import { displayName } from "../files/paths";
 import { hasThumbnail, thumbnailUrl } from "../files/thumbnail";
 import { formatSize } from "../format";
 import { Icon } from "../components/icon";
+import { Spinner } from "../documents/spinner";
 import { featureTexts } from "../i18n";
 import { withTexts } from "../i18n/load";
 import { createZoom } from "./zoom";
 
 const Text = lazy(() => withTexts(import("../documents/text")));
 const Pdf = lazy(() => withTexts(import("../documents/pdf")));
+const Office = lazy(() => withTexts(import("../documents/office")));
 
 const texts = () => featureTexts().viewer.content;
 
@@ -24,6 +26,9 @@ const MAX_TEXT_BYTES = 2 << 20;
 const TEXT_TYPES = /^text\/|json|xml|javascript|x-sh|x-tex|yaml|toml|sql|octet-stream|mpeg-tts/;
 /** Office documents have `xml` in their media types, but are archives. */
 const NON_TEXT_TYPES = /officedocument|opendocument|msword|^image/;
+/** The office documents that have a preview. They are downloaded in full. */
+const OFFICE_NAMES = /\.(docx|xlsx|pptx|od[tsp])$/i;
+const MAX_OFFICE_BYTES = 32 << 20;
 
 /** Returns true if a file opens as text. Its content may still turn out to be binary. */
 export function isText({ mime_type, size }: Entry): boolean {
@@ -48,7 +53,12 @@ export function FileContent(props: ContentProps) {
         <Text folder={props.folder} file={props.file} canWrite={props.canWrite} fallback={card()} />
       </Match>
       <Match when={kind() === "pdf"}>
-        <Pdf url={url()} name={props.file.name} fallback={card()} />
+        <Suspense fallback={<Spinner />}>
+          <Pdf url={url()} name={props.file.name} fallback={card()} />
+        </Suspense>
+      </Match>
+      <Match when={OFFICE_NAMES.test(props.file.name) && props.file.size <= MAX_OFFICE_BYTES}>
+        <Office url={url()} name={props.file.name} fallback={card()} />
       </Match>
       <Match when={kind() === "image"}>
         <ImageView {...props} url={url()} />
@@ -84,7 +94,8 @@ function reclaimKeyboard({ currentTarget: video }: { currentTarget: HTMLVideoEle
 /** Shows an image's thumbnail immediately, then the original on top of it. */
 function ImageView(props: ContentProps & { url: string }) {
   const [isLoaded, setLoaded] = createSignal(false);
-  const [isLarge, setLarge] = createSignal(true);
+  /** `undefined` until the thumbnail has loaded. */
+  const [isLarge, setLarge] = createSignal<boolean>();
   const [isBroken, setBroken] = createSignal(false);
   const [hasPreview, setHasPreview] = createSignal(untrack(() => hasThumbnail(props.file)));
   const zoom = createZoom({ onSwipe: (step) => props.onStep(step), onClose: () => props.onClose() });
@@ -96,7 +107,10 @@ function ImageView(props: ContentProps & { url: string }) {
   return (
     // Few browsers can display HEIC, in which case the thumbnail stays.
     <Show when={!isBroken() || hasPreview()} fallback={<FileCard file={props.file} url={props.url} />}>
-      <div class="image-view" classList={{ large: isLarge() }} {...zoom.handlers}>
+      <div class="image-view" classList={{ large: isLarge() ?? true }} {...zoom.handlers}>
+        <Show when={!isLoaded() && isLarge() === undefined}>
+          <Spinner />
+        </Show>
         <Show when={hasPreview() && !isLoaded()}>
           <img
             src={thumbnail()}

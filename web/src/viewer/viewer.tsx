@@ -7,6 +7,7 @@ import { Details } from "../details/details";
 import { isDetailsOpen, toggleDetails } from "../details/visibility";
 import type { Commands } from "../files/commands";
 import type { Folder } from "../files/folder";
+import { kindOf } from "../files/kinds";
 import { displayName } from "../files/paths";
 import { Thumbnail } from "../files/thumbnail";
 import { formatDateTime } from "../format";
@@ -20,6 +21,7 @@ import { closeFile, openFile } from "./open-file";
 import "./viewer.css";
 
 const texts = () => featureTexts().viewer.controls;
+const isPicture = (file: Entry) => ["image", "video"].includes(kindOf(file));
 
 interface ViewerProps {
   folder: Folder;
@@ -61,9 +63,9 @@ export function Viewer(props: ViewerProps) {
     });
 
   function onKeyDown(event: KeyboardEvent) {
-    // Text areas and media controls handle their own keys.
+    // Text fields and media controls handle their own keys.
     const handlesOwnKeys =
-      (event.target as Element).matches("video, audio, textarea") && event.key !== "Escape";
+      (event.target as Element).matches("video, audio, textarea, input") && event.key !== "Escape";
     const keys: Record<string, () => void> = {
       ArrowLeft: () => step(-1),
       ArrowRight: () => step(1),
@@ -92,6 +94,7 @@ export function Viewer(props: ViewerProps) {
       <div
         ref={stage}
         class="viewer"
+        classList={{ themed: navigation.file() && !isPicture(navigation.file()!) }}
         role="dialog"
         aria-modal="true"
         aria-label={props.name}
@@ -217,6 +220,8 @@ function Filmstrip(props: { folder: Folder; files: Entry[]; name: string }) {
           <button
             tabindex="-1"
             aria-label={file.name}
+            title={displayName(file.name)}
+            data-caption={isPicture(file) ? undefined : displayName(file.name)}
             aria-current={file.name === props.name ? "true" : undefined}
             onClick={() => openFile(file.name)}
           >
