@@ -616,6 +616,90 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/guest/{token}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Describes a share link to its guests. The content of its files is at `/s/{token}/{path}`.
+         * @description Anyone who has the share link. Send its password, if it has one, under any user name.
+         */
+        get: operations["get_api_guest_token"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/guest/{token}/entries": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Lists a shared folder, or a folder inside it.
+         * @description Anyone who has the share link. Send its password, if it has one, under any user name.
+         */
+        get: operations["get_api_guest_token_entries"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/guest/{token}/tus": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Creates a tus upload into a shared folder. Only `filename` is read from its metadata.
+         * @description Anyone who has the share link. Send its password, if it has one, under any user name.
+         */
+        post: operations["post_api_guest_token_tus"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/guest/{token}/tus/{id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        /**
+         * Returns the current offset of a guest's upload, in headers.
+         * @description Anyone who has the share link. Send its password, if it has one, under any user name.
+         */
+        head: operations["head_api_guest_token_tus_id"];
+        /**
+         * Appends to a guest's upload. Its last bytes add the file, under a free name.
+         * @description Anyone who has the share link. Send its password, if it has one, under any user name.
+         */
+        patch: operations["patch_api_guest_token_tus_id"];
+        trace?: never;
+    };
     "/api/invites/{token}": {
         parameters: {
             query?: never;
@@ -717,7 +801,11 @@ export interface paths {
         delete?: never;
         options?: never;
         head?: never;
-        patch?: never;
+        /**
+         * Changes the caller's display name.
+         * @description Any user, with the password or a session. Tokens are rejected.
+         */
+        patch: operations["patch_api_me"];
         trace?: never;
     };
     "/api/me/limits": {
@@ -816,10 +904,30 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Finds users by name prefix. Only available to project owners.
+         * Finds users by user name or display name, ignoring case. Only available to project owners.
          * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_people"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/photos": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Lists the photos and videos in all projects by date taken, newest first.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
+         */
+        get: operations["get_api_photos"];
         put?: never;
         post?: never;
         delete?: never;
@@ -1267,6 +1375,27 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/projects/{project}/project_events": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Returns a project's events since a cursor, in order.
+         * @deprecated
+         * @description Members of the project.
+         */
+        get: operations["get_api_projects_project_project_events"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/projects/{project}/restore": {
         parameters: {
             query?: never;
@@ -1295,7 +1424,7 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Finds files and folders by a substring of their name, ignoring case and accents.
+         * Finds files and folders by words in their name, ignoring case and accents.
          * @description Members of the project.
          */
         get: operations["get_api_projects_project_search"];
@@ -1353,6 +1482,26 @@ export interface paths {
          * @description Owners and editors of the project.
          */
         patch: operations["patch_api_projects_project_shares_id"];
+        trace?: never;
+    };
+    "/api/projects/{project}/split": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Turns a folder into a project with the same members, so that it can be shared with more people. Share links and stars follow it. An admin must be an owner or editor of the project.
+         * @description Owners of the project, and admins.
+         */
+        post: operations["post_api_projects_project_split"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
         trace?: never;
     };
     "/api/projects/{project}/stars/{id}": {
@@ -1643,7 +1792,7 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns the most recently changed files across all projects, newest first.
+         * Returns the files that recently arrived or changed in any project, newest first.
          * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_recent"];
@@ -1749,7 +1898,7 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Accepts an offer. For an offer made to everyone, the response is a new transfer with its own ID.
+         * Accepts an offer. For an offer made to everyone, the response is the caller's own transfer.
          * @description Participants of the room. A user who has joined needs no token.
          */
         post: operations["post_api_rooms_room_id_file_transfer_transfer_id_accept"];
@@ -1951,7 +2100,7 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Opens a participant's WebSocket, over which the server requests chunks from a sender.
+         * Opens a participant's WebSocket, which carries messages and optionally chunks.
          * @description Participants of the room. A user who has joined needs no token.
          */
         get: operations["get_api_rooms_room_id_ws"];
@@ -2059,7 +2208,7 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Finds files and folders in all of the caller's projects by a substring of their name.
+         * Finds files and folders in all of the caller's projects by words in their name.
          * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_search"];
@@ -2895,6 +3044,8 @@ export interface components {
         DeviceCommands: {
             /** @description The commands, oldest first. Each command is delivered only once. */
             commands: components["schemas"]["DeviceCommand"][];
+            /** @description Up to 100 files that the device should fetch, most urgent first. Every response lists them again. */
+            wanted?: components["schemas"]["WantedFile"][];
         };
         /** @description The status of a device in one project. */
         DeviceReport: {
@@ -3018,6 +3169,10 @@ export interface components {
          *     - `csrf-token-required`: A change made with a session cookie needs the X-CSRF-Token header.
          *     - `password-length`: A new password must be between `min` and `max` bytes long.
          *     - `name-taken`: Another project is already called `name`.
+         *     - `role-required`: The caller's role in the project does not allow this.
+         *     - `user-not-found`: No user has this name.
+         *     - `already-member`: The user is already a member of the project.
+         *     - `last-owner`: The change would leave a project without an owner.
          *     - `link-expired`: The link has expired, has been used or revoked, or never existed.
          *     - `link-full`: The upload link has already received its limit of `max` files.
          *     - `room-not-found`: No open room has this code.
@@ -3149,6 +3304,7 @@ export interface components {
             items?: number | null;
             /** @description The user who holds a lock on this entry, or null if it is not locked. */
             locked_by?: string | null;
+            media?: components["schemas"]["MediaDetails"] | null;
             /** @description The media type, derived from the file name. Null for a folder. */
             mime_type?: string | null;
             /**
@@ -3363,6 +3519,26 @@ export interface components {
              */
             total?: number | null;
         };
+        /** @description A share link, as its guests see it. */
+        GuestLink: {
+            /** @description True if the link accepts uploads, and has not reached its limits. */
+            accepts_uploads: boolean;
+            /** @description The display name of the member who created the link. */
+            by: string;
+            /**
+             * Format: u-int64
+             * @description How many downloads are left. Null if there is no limit. Previews count as downloads.
+             */
+            downloads?: number | null;
+            entry?: components["schemas"]["FileEntry"] | null;
+            /**
+             * Format: date-time
+             * @description When the link expires. Null if it does not.
+             */
+            expires?: string | null;
+            /** @description The name of the shared file or folder. */
+            name: string;
+        };
         /** @description A device that hosts the content of a file. */
         HoldingDevice: {
             /** @description The device ID. */
@@ -3379,7 +3555,7 @@ export interface components {
         };
         /** @description An invitation, as shown to the invitee. */
         Invitation: {
-            /** @description The user who created the invitation, or `(operator)`. */
+            /** @description The display name of the user who created the invitation, or `(operator)`. */
             by: string;
             /**
              * Format: date-time
@@ -3558,6 +3734,8 @@ export interface components {
              *     something. Null outside a session.
              */
             csrf_token?: string | null;
+            /** @description The name that other people see. It is the user name unless another one was chosen. */
+            display_name: string;
             /** @description True if a password login also requires a passkey or, if `totp` is true, a code. */
             needs_passkey: boolean;
             /** @description The number of passkeys. */
@@ -3583,8 +3761,30 @@ export interface components {
             /** @description The user's name. */
             user: string;
         };
+        /** @description The metadata of a photo or video. A field is null if the file does not contain it. */
+        MediaDetails: {
+            /** @description The camera's make and model. */
+            camera?: string | null;
+            /**
+             * Format: u-int32
+             * @description The height in pixels, when shown upright.
+             */
+            height?: number | null;
+            /**
+             * @description When it was taken, such as `2019-07-11T12:00:00Z`. If the camera recorded no time zone, this is the
+             *     camera's local time, without the `Z`.
+             */
+            taken_at?: string | null;
+            /**
+             * Format: u-int32
+             * @description The width in pixels, when shown upright.
+             */
+            width?: number | null;
+        };
         /** @description A member of a project. */
         Member: {
+            /** @description The name that other people see. It is the user name unless another one was chosen. */
+            display_name: string;
             /**
              * Format: date-time
              * @description When the user joined.
@@ -3611,8 +3811,10 @@ export interface components {
             /** @description The user name. */
             user: string;
         };
-        /** @description The credentials for a new account. A user who is already logged in omits both fields. */
+        /** @description The credentials for a new account. A user who is already logged in omits all fields. */
         NewAccount: {
+            /** @description The name that other people see, at most 64 characters. */
+            display_name?: string | null;
             /** @description The user name: letters, digits and `. _ - @`, at most 64 bytes. */
             name?: string | null;
             /** @description The password, 8 to 1,024 bytes. */
@@ -3694,12 +3896,14 @@ export interface components {
              *     the file's hash yet, it checks the hash when the transfer finishes.
              */
             file_hash?: string | null;
-            /** @description The path of the file in the project. */
-            file_path: string;
+            /** @description The `id` of the file, as an alternative to `file_path`. */
+            file_id?: string | null;
+            /** @description The path of the file in the project. Required unless `file_id` is given. */
+            file_path?: string;
             /**
              * Format: u-int8
-             * @description The priority from 1 to 10, where 10 is the most urgent. Applications that send files can see it in the
-             *     transfer list.
+             * @description The priority from 1 to 10, where 10 is the most urgent. With a priority, the receiving device's mount
+             *     fetches the file and reports the progress.
              */
             priority?: number | null;
             /** @enum {string|null} */
@@ -3828,7 +4032,10 @@ export interface components {
         NewSelection: {
             /** @description The device's name or ID, or `current` for the device that sends the request. */
             device_id: string;
-            /** @description The folders. If one is inside another, the inner folder's setting applies to it. */
+            /**
+             * @description The folders. If one is inside another, the inner folder's setting applies to it. Anything that is
+             *     not listed is hidden, unless the list is empty or enables `/`.
+             */
             folders: components["schemas"]["SelectedFolder"][];
             /** @description The ID or name of the project. Defaults to `home`. */
             project?: string | null;
@@ -3925,6 +4132,8 @@ export interface components {
         };
         /** @description A request to create a user. */
         NewUser: {
+            /** @description The name that other people see, at most 64 characters. */
+            display_name?: string | null;
             /** @description The email address. */
             email?: string | null;
             /** @description The user name: letters, digits and `. _ - @`, at most 64 bytes. */
@@ -3983,6 +4192,11 @@ export interface components {
             /** Format: date-time */
             expires_at: string;
             room_id: string;
+        };
+        /** @description A request to update the caller's own account. */
+        OwnChange: {
+            /** @description The name that other people see, at most 64 characters. An empty name removes it. */
+            display_name: string;
         };
         /** @description A request to change the caller's own password. */
         OwnPassword: {
@@ -4064,6 +4278,8 @@ export interface components {
         };
         /** @description A user, as seen by other users. */
         Person: {
+            /** @description The name that other people see. It is the user name unless another one was chosen. */
+            display_name: string;
             /** @description The user's name. */
             name: string;
         };
@@ -4075,6 +4291,11 @@ export interface components {
         };
         /** @description A file or folder, with its project. */
         PlacedEntry: components["schemas"]["FileEntry"] & {
+            /**
+             * Format: date-time
+             * @description When the file was last uploaded, changed or moved. Only in the list of recent files.
+             */
+            arrived_at?: string | null;
             /** @description The ID of the project. */
             project: string;
         };
@@ -4146,8 +4367,13 @@ export interface components {
             members: number;
             /** @description The project name as the caller sees it. */
             name: string;
-            /** @description The user whose quota the project's files also count against. Null for `home`. */
+            /**
+             * @description The user whose quota the project's files also count against. Null for `home`, and for projects
+             *     that were split from it.
+             */
             payer?: string | null;
+            /** @description True for the project that was created with a user's account, as long as it has no other members. */
+            private?: boolean;
             /**
              * Format: date-time
              * @description When a deleted project will be purged. Null if the project has not been deleted.
@@ -4243,6 +4469,13 @@ export interface components {
             fetches: components["schemas"]["ReportedFetch"][];
             /** @description The ID of the project. */
             id: string;
+        };
+        /** @description A request to turn a folder into a project. */
+        ProjectSplit: {
+            /** @description The name of the new project, at most 100 bytes. Defaults to the name of the folder. */
+            name?: string | null;
+            /** @description The path of the folder. */
+            path: string;
         };
         /** @description An OpenID provider. */
         Provider: {
@@ -4367,13 +4600,13 @@ export interface components {
         /** @description The metadata of a requested file. */
         RequestedFile: {
             /**
-             * @description The BLAKE3 hash. Null if the server does not know it and the request did not provide it. The server
-             *     may not know the hash of a file that was just written.
+             * @description The `file_hash` of the request, or else the BLAKE3 hash. Null if the server does not know that yet,
+             *     because the file was just written.
              */
             hash?: string | null;
             /** @description The media type, derived from the file name. */
             mime_type: string;
-            /** @description The path in the project. */
+            /** @description The path in the project, with a leading slash if the request had one. */
             path: string;
             /**
              * Format: u-int64
@@ -4460,6 +4693,14 @@ export interface components {
         /** @description A request to accept an offer. Repeating it returns the same transfer. */
         RoomAccept: {
             /**
+             * Format: u-int64
+             * @description The next chunk to deliver over the WebSocket. Repeat the acceptance with it to get lost chunks again.
+             * @default null
+             */
+            chunk_index?: number | null;
+            /** @default null */
+            delivery?: components["schemas"]["RoomDelivery"] | null;
+            /**
              * @description True if the receiver can decrypt encrypted parts.
              * @default false
              */
@@ -4475,6 +4716,12 @@ export interface components {
              */
             verifies?: boolean;
         };
+        /**
+         * @description How content reaches a receiver: as a download from `content_url`, or over its WebSocket as chunks in text
+         *     frames (`json`) or in `binary` frames.
+         * @enum {string}
+         */
+        RoomDelivery: "http" | "json" | "binary";
         /** @description A room, as seen by one participant. */
         RoomEntry: {
             /** Format: date-time */
@@ -4564,7 +4811,8 @@ export interface components {
              */
             signature?: string | null;
             /**
-             * @description 32 lowercase hexadecimal digits. Generated by the server if omitted.
+             * @description A UUID, which the server generates if this is omitted. With 32 hexadecimal digits instead, each
+             *     receiver of an offer to everyone gets a transfer with its own ID.
              * @default null
              */
             transfer_id?: string | null;
@@ -4611,7 +4859,7 @@ export interface components {
         };
         /**
          * @description A transfer in a room, or an offer made to everyone. Each participant who accepts such an offer gets a
-         *     separate transfer with its own ID.
+         *     separate transfer.
          */
         RoomTransfer: {
             /**
@@ -4749,7 +4997,7 @@ export interface components {
              */
             total_chunks?: number;
             /**
-             * @description The transfer ID: 32 hexadecimal digits.
+             * @description The transfer ID: the UUID of the offer, or 32 hexadecimal digits.
              * @default
              */
             transfer_id?: string;
@@ -4867,14 +5115,14 @@ export interface components {
             enabled: boolean;
             /** @description False if the setting only applies to the folder and the files directly in it. */
             include_subfolders?: boolean;
-            /** @description The path in the project, or an empty string for the whole project. */
+            /** @description The path in the project, or `/` for the whole project. */
             path: string;
         };
         /** @description A device's selective sync settings. */
         Selection: {
             /** @description The ID of the device. */
             device_id: string;
-            /** @description The folders that have a setting. All other folders are shown. */
+            /** @description The folders that have a setting. All other folders are hidden, unless the list is empty. */
             folders: components["schemas"]["SelectedFolder"][];
             /** @description The number of entries in `folders`. */
             folders_configured: number;
@@ -4892,6 +5140,11 @@ export interface components {
             first_run: boolean;
             /** @description The product name: `Larder`. */
             name: string;
+            /**
+             * @description The URL at which other machines on the server's network reach it. Null if they cannot connect, and for
+             *     an anonymous client.
+             */
+            network_url?: string | null;
             provider?: components["schemas"]["Provider"] | null;
             /** @description The server's public URL. Null if none is configured. */
             public_url?: string | null;
@@ -4914,6 +5167,11 @@ export interface components {
             /** @description False if the drive has no backup. */
             has_backup: boolean;
             last_scrub?: components["schemas"]["LastScrub"] | null;
+            /**
+             * @description What the server lacks for thumbnails: the packages `ffmpeg` (videos), `heif-thumbnailer` (HEIC) and
+             *     `poppler-utils` (PDF), or the kernel feature `landlock` (all three).
+             */
+            missing_decoders: string[];
             space?: components["schemas"]["SpaceUsage"] | null;
             /**
              * Format: date-time
@@ -5400,6 +5658,8 @@ export interface components {
         };
         /** @description A user of the server. */
         User: {
+            /** @description The name that other people see. It is the user name unless another one was chosen. */
+            display_name: string;
             /** @description The email address. */
             email?: string | null;
             /** @description The number of linked OpenID identities. */
@@ -5442,6 +5702,8 @@ export interface components {
         UserChange: {
             /** @description If true, the user cannot log in. */
             disabled?: boolean | null;
+            /** @description The name that other people see, at most 64 characters. An empty name removes it. */
+            display_name?: string | null;
             /** @description The email address. Null removes it. */
             email?: string | null;
             /**
@@ -5502,6 +5764,24 @@ export interface components {
             path: string;
             /** @description The destination path, to restore to a different location. */
             to?: string | null;
+        };
+        /** @description An unfinished transfer that was requested for a device with a priority. */
+        WantedFile: {
+            /**
+             * Format: u-int64
+             * @description The file ID.
+             */
+            file: number;
+            /** @description The path that the file had when it was requested. */
+            path: string;
+            paused: boolean;
+            /**
+             * Format: u-int8
+             * @description From 1 to 10, where 10 is the most urgent.
+             */
+            priority: number;
+            /** @description The transfer to which the device reports its progress. */
+            transfer_id: string;
         };
     };
     responses: never;
@@ -6729,6 +7009,180 @@ export interface operations {
             };
         };
     };
+    get_api_guest_token: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                token: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["GuestLink"];
+                };
+            };
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_api_guest_token_entries: {
+        parameters: {
+            query?: {
+                /** @description The folder, relative to the shared folder. */
+                path?: string;
+                /** @description The sort key. Folders always come first. */
+                sort?: "name" | "size" | "modified_at" | "taken_at";
+                /** @description Ascending or descending. */
+                order?: "asc" | "desc";
+                /** @description Start at the entry with this zero-based index. */
+                offset?: number;
+                /** @description Start at this name or name prefix, or at the next file. Only when sorting by name. */
+                from?: string;
+                /** @description The `next_cursor` of the previous page */
+                cursor?: string;
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
+                limit?: number;
+            };
+            header?: never;
+            path: {
+                token: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["FolderPage"];
+                };
+            };
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    post_api_guest_token_tus: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                token: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/offset+octet-stream": string;
+            };
+        };
+        responses: {
+            /** @description Created */
+            201: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    head_api_guest_token_tus_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                token: string;
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    patch_api_guest_token_tus_id: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                token: string;
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/offset+octet-stream": string;
+            };
+        };
+        responses: {
+            /** @description No Content */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     get_api_invites_token: {
         parameters: {
             query?: never;
@@ -6895,6 +7349,39 @@ export interface operations {
             cookie?: never;
         };
         requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Me"];
+                };
+            };
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    patch_api_me: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["OwnChange"];
+            };
+        };
         responses: {
             /** @description OK */
             200: {
@@ -7126,6 +7613,44 @@ export interface operations {
                 content: {
                     "application/json": {
                         items: components["schemas"]["Person"][];
+                        /** @description The cursor of the next page; null at the end */
+                        next_cursor: string | null;
+                    };
+                };
+            };
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_api_photos: {
+        parameters: {
+            query?: {
+                /** @description The `next_cursor` of the previous page */
+                cursor?: string;
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
+                limit?: number;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": {
+                        items: components["schemas"]["PlacedEntry"][];
                         /** @description The cursor of the next page; null at the end */
                         next_cursor: string | null;
                     };
@@ -7436,13 +7961,13 @@ export interface operations {
             query?: {
                 /** @description The folder. Defaults to the project root. */
                 path?: string;
-                /** @description The sort key. */
-                sort?: "name" | "size" | "modified_at";
+                /** @description The sort key. Folders always come first. */
+                sort?: "name" | "size" | "modified_at" | "taken_at";
                 /** @description Ascending or descending. */
                 order?: "asc" | "desc";
                 /** @description Start at the entry with this zero-based index. */
                 offset?: number;
-                /** @description Start at the entry with this name, or the next one. Only when sorting by name. */
+                /** @description Start at this name or name prefix, or at the next file. Only when sorting by name. */
                 from?: string;
                 /** @description Only list folders. */
                 type?: "folder";
@@ -7557,13 +8082,13 @@ export interface operations {
             query?: {
                 /** @description The folder. Defaults to the project root. */
                 path?: string;
-                /** @description The sort key. */
-                sort?: "name" | "size" | "modified_at";
+                /** @description The sort key. Folders always come first. */
+                sort?: "name" | "size" | "modified_at" | "taken_at";
                 /** @description Ascending or descending. */
                 order?: "asc" | "desc";
                 /** @description Start at the entry with this zero-based index. */
                 offset?: number;
-                /** @description Start at the entry with this name, or the next one. Only when sorting by name. */
+                /** @description Start at this name or name prefix, or at the next file. Only when sorting by name. */
                 from?: string;
                 /** @description Only list folders. */
                 type?: "folder";
@@ -7614,9 +8139,9 @@ export interface operations {
             };
             cookie?: never;
         };
-        requestBody: {
+        requestBody?: {
             content: {
-                "application/json": components["schemas"]["NewDownload"];
+                "application/json": components["schemas"]["NewDownload"] | null;
             };
         };
         responses: {
@@ -8246,6 +8771,42 @@ export interface operations {
             };
         };
     };
+    get_api_projects_project_project_events: {
+        parameters: {
+            query?: {
+                /** @description The `cursor` of an earlier response. Without it, only the current cursor is returned. */
+                since?: string;
+                /** @description The approximate maximum number of events, up to 1,000. Defaults to 100. */
+                limit?: number;
+            };
+            header?: never;
+            path: {
+                project: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ProjectEvents"];
+                };
+            };
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     post_api_projects_project_restore: {
         parameters: {
             query?: never;
@@ -8463,6 +9024,55 @@ export interface operations {
             };
         };
     };
+    post_api_projects_project_split: {
+        parameters: {
+            query?: never;
+            header?: {
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
+                "Idempotency-Key"?: string;
+                /** @description With `respond-async`, a request that takes longer than a second continues as a background job. */
+                Prefer?: string;
+            };
+            path: {
+                project: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ProjectSplit"];
+            };
+        };
+        responses: {
+            /** @description Created */
+            201: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Project"];
+                };
+            };
+            /** @description The request continues as a background job */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["JobState"];
+                };
+            };
+            /** @description A problem. `kind` is for applications, and `detail` is for people */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     put_api_projects_project_stars_id: {
         parameters: {
             query?: never;
@@ -8577,9 +9187,9 @@ export interface operations {
             };
             cookie?: never;
         };
-        requestBody: {
+        requestBody?: {
             content: {
-                "application/json": components["schemas"]["NewDownload"];
+                "application/json": components["schemas"]["NewDownload"] | null;
             };
         };
         responses: {
@@ -9612,7 +10222,10 @@ export interface operations {
     };
     post_api_rooms_room_id_file_transfer_transfer_id_reject: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description The reason, if the body has none. */
+                reason?: string;
+            };
             header?: never;
             path: {
                 room_id: string;
@@ -9983,7 +10596,7 @@ export interface operations {
     get_api_search: {
         parameters: {
             query: {
-                /** @description The text to search for in names. */
+                /** @description The words to search for in names, in any order. */
                 q: string;
                 /** @description Only search this project. */
                 project?: string;
