@@ -1,7 +1,7 @@
 //! Tests schedules end to end by manipulating the clock: server tasks, and folder syncs on a device.
 
 use crate::support::clock::MachineClock;
-use crate::support::http::Client;
+use crate::support::http::{Client, JSON};
 use crate::support::process::signal;
 use crate::support::server::{LineProcess, TestEnv};
 use crate::support::{eventually, missing_requirement, skip};
@@ -115,4 +115,37 @@ fn a_device_syncs_its_folders_on_schedule() {
     assert!(serving.exit_status().success());
     assert!(server.stop().success());
     env.assert_no_panic();
+}
+
+#[test]
+fn scheduled_sync_covers_only_the_enabled_folders() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let device = TestEnv::new();
+    device.log_in(server.address());
+    let local = device.path("work");
+    std::fs::create_dir(&local).expect("the folder is created");
+    for folder in ["work", "work/a", "work/b"] {
+        server.client().ok("MKCOL", &format!("/dav/home/{folder}"), &[], b"");
+        server.client().ok("PUT", &format!("/dav/home/{folder}/file"), &[], b"text");
+    }
+    let path = local.display().to_string();
+    device
+        .json(&["admin", "schedule", "create", &path, "home/work", "--zone", "UTC", "--at", &far_time()], 60);
+    let schedule = || server.client().ok("GET", "/api/schedules", &[], b"").json()["items"][0].clone();
+    let runs = format!("/api/schedules/{}/runs", schedule()["id"].as_str().expect("there is an id"));
+    let sync_only = |folder: &str| {
+        let body =
+            json!({ "device_id": schedule()["device_id"], "folders": [{ "path": folder, "enabled": true }] });
+        server.client().ok("POST", "/api/sync/selective/configure", &[JSON], body.to_string().as_bytes());
+        server.client().ok("POST", &runs, &[], b"");
+        device.run(&["admin", "schedule", "serve", "--once"], 60);
+        ["file", "a/file", "b/file"].map(|file| local.join(file).exists())
+    };
+    assert_eq!(sync_only("/work/a"), [false, true, false]);
+    assert_eq!(sync_only("/work/b"), [false, true, true], "disabling a folder deletes nothing");
+    std::fs::remove_dir_all(local.join("a")).expect("the folder is removed");
+    assert_eq!(sync_only("/work"), [true; 3], "removing a disabled folder does not delete it on the server");
+    sync_only("/elsewhere");
+    assert_eq!(schedule()["last_result"]["success"], false, "a run that skips everything says so");
 }

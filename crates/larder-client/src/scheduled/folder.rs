@@ -65,7 +65,7 @@ impl DeviceFolders {
 
     /// Returns the trailing arguments of `larder sync` for a schedule.
     pub(super) fn arguments(&self, schedule: &ScheduleEntry) -> Result<Vec<OsString>> {
-        let mut arguments: Vec<OsString> = Vec::new();
+        let mut arguments: Vec<OsString> = vec!["--selective".into()];
         if !schedule.sync_deletions {
             arguments.push("--keep-deleted".into());
         }
@@ -135,7 +135,15 @@ mod tests {
             ..ScheduleEntry::default()
         };
         let folders = DeviceFolders { home: Some("/home/ann".into()), ..DeviceFolders::default() };
-        let expected = ["--keep-deleted", "--resolve", "keep_both", "--", "/tmp/--watch", "--max-delete=100"];
+        let expected = [
+            "--selective",
+            "--keep-deleted",
+            "--resolve",
+            "keep_both",
+            "--",
+            "/tmp/--watch",
+            "--max-delete=100",
+        ];
         assert_eq!(folders.arguments(&schedule).expect("there is a home directory"), expected);
     }
 }

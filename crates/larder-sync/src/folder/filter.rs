@@ -1,4 +1,5 @@
-//! Excludes paths from sync if they match the top-level `.larderignore` or the user's exclude list.
+//! Excludes paths from sync if they match the top-level `.larderignore` or the user's exclude list, and
+//! optionally if the device's selective sync rules hide them.
 //!
 //! Excluded paths are never deleted. Each side keeps whatever it has.
 //!
@@ -6,14 +7,16 @@
 //! that trashing a file deletes it on the server.
 
 use super::journal::{Journal, JournalRecord};
+use super::pair::{FolderDeps, FolderSettings};
 use super::root::LocalRoot;
 use super::summary::RunTracker;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
-use larder_core::{ChunkId, Error, ErrorKind, Result};
+use larder_core::{ChunkId, DrivePath, Error, ErrorKind, Name, NodeKind, Result};
 use larder_drive::desktop_trash::is_trash_name;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::{ancestors, name};
 use larder_policy::folder_sync::{Row, Rows, SyncAction, SyncPlan};
+use larder_policy::selective_sync::Rules;
 use rustix::fs::{self, Mode, OFlags};
 use rustix::io::Errno;
 use std::ffi::OsStr;
@@ -30,11 +33,32 @@ const MAX_IGNORE_FILE_BYTES: u64 = 1 << 20;
 /// Exclude patterns in gitignore(5) syntax.
 pub(super) struct Filter {
     patterns: Gitignore,
-    /// A hash of the patterns, used to detect changes.
+    /// The device's rules if they apply, and the path of the synced folder in its project.
+    selection: Option<(Rules, DrivePath)>,
+    /// A hash of the patterns and rules, used to detect changes.
     pub(super) hash: u64,
 }
 
 impl Filter {
+    /// Returns the current filter of a pair.
+    ///
+    /// # Errors
+    /// Same as [`check_patterns`]; `Invalid` if the rules hide the whole folder; errors from the server.
+    pub(super) fn load(deps: &FolderDeps, settings: &FolderSettings) -> Result<Self> {
+        let mut filter = Self::read(&deps.local, &settings.excluded)?;
+        let text = if settings.is_selective { deps.origin.rules(None)?.text } else { String::new() };
+        if !text.is_empty() {
+            let rules = Rules::parse_stored(&text)?;
+            if !rules.placement(&deps.remote, NodeKind::Folder).is_shown() {
+                let message = format!("this device's selective sync rules exclude {}", deps.remote);
+                return Err(Error::invalid(message).with_hint("see `larder rules`"));
+            }
+            filter.hash ^= ChunkId::from_body(text.as_bytes()).prefix();
+            filter.selection = Some((rules, deps.remote.clone()));
+        }
+        Ok(filter)
+    }
+
     /// Reads the patterns in `.larderignore`, followed by the user's `excluded` patterns. Later patterns take
     /// precedence.
     ///
@@ -43,7 +67,7 @@ impl Filter {
     pub(super) fn read(folder: &Path, excluded: &str) -> Result<Self> {
         let ignore_file_text = read_ignore_file(&folder.join(IGNORE_FILE))?;
         let hash = ChunkId::from_body(format!("{ignore_file_text}\0{excluded}").as_bytes()).prefix();
-        Ok(Self { patterns: compile(&ignore_file_text, excluded)?, hash })
+        Ok(Self { patterns: compile(&ignore_file_text, excluded)?, selection: None, hash })
     }
 
     /// Returns true if `path` is excluded. Assumes that none of its ancestors is excluded.
@@ -51,6 +75,20 @@ impl Filter {
         LocalRoot::is_reserved(name(path))
             || (is_folder && is_trash_name(path))
             || self.patterns.matched(Path::new(OsStr::from_bytes(path)), is_folder).is_ignore()
+            || self.is_deselected(path, is_folder)
+    }
+
+    /// Returns true if the device's rules hide `path`. They never hide the ignore file, which also applies to
+    /// the selected folders.
+    fn is_deselected(&self, path: &[u8], is_folder: bool) -> bool {
+        let Some((rules, folder)) = &self.selection else { return false };
+        let mut in_project = folder.clone();
+        for component in path.split(|byte| *byte == b'/') {
+            let Ok(component) = Name::new(component) else { return false };
+            in_project = in_project.join(component);
+        }
+        let kind = if is_folder { NodeKind::Folder } else { NodeKind::File };
+        !is_ignore_file(path) && !rules.placement(&in_project, kind).is_shown()
     }
 
     /// Returns true if `path` or any of its ancestors is excluded.

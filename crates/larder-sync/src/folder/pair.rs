@@ -44,6 +44,8 @@ pub struct FolderSettings {
     pub max_delete: MaxDelete,
     /// Additional exclude patterns, one per line.
     pub excluded: String,
+    /// Whether to also exclude what the device's selective sync rules hide.
+    pub is_selective: bool,
     /// Whether to sync extended attributes in the user namespace.
     pub with_xattrs: bool,
     /// Whether to discard the common state once and start from scratch.

@@ -15,7 +15,7 @@ impl FolderSync {
     /// Same as [`FolderSync::run`].
     pub fn preview(&self) -> Result<SyncPlan> {
         let root = self.open_root(String::new())?;
-        let filter = Filter::read(&self.deps.local, &self.settings.excluded)?;
+        let filter = Filter::load(&self.deps, &self.settings)?;
         let silent = |_: &TaskProgress| {};
         let tally = RunTracker::new(&silent);
         let folder = self.deps.remote_folder(|_, _| Ok(None))?;

@@ -133,7 +133,7 @@ impl FolderSync {
             // Check early, so that a rejected run does not leave a new folder on the server.
             self.deps.check_local(&self.journal.lock(), &root)?;
         }
-        let filter = Filter::read(&self.deps.local, &self.settings.excluded)?;
+        let filter = Filter::load(&self.deps, &self.settings)?;
         let create_folder = |parent: &Node, name: &Name| {
             if is_first { self.writer(parent).make_folder(name).map(Some) } else { Ok(None) }
         };
@@ -181,7 +181,7 @@ impl FolderSync {
         'rounds: for _ in 0..MAX_ROUNDS {
             round.recover_intents()?;
             // Reload, because the previous round may have downloaded new patterns.
-            let filter = &Filter::read(&self.deps.local, &self.settings.excluded)?;
+            let filter = &Filter::load(&self.deps, &self.settings)?;
             let excluded = filter.forget_excluded(&mut self.journal.lock())?;
             if patterns_received && excluded > 0 {
                 let warning = format!("new patterns from the server exclude {excluded} items from now on");

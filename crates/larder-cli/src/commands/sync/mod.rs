@@ -79,6 +79,9 @@ pub struct SyncArgs {
     /// Read additional exclude patterns from this file
     #[arg(long, value_name = "FILE")]
     exclude_from: Option<PathBuf>,
+    /// Skip what this device's selective sync rules exclude, as scheduled syncs do
+    #[arg(long)]
+    selective: bool,
     /// Also sync extended attributes
     #[arg(long)]
     xattrs: bool,
@@ -183,6 +186,7 @@ impl SyncArgs {
         Ok(FolderSettings {
             options: Options { policy, sync_deletions: !self.keep_deleted, device, ..Options::default() },
             max_delete: MaxDelete { percent: self.max_delete },
+            is_selective: self.selective,
             excluded: excluded.transpose()?.unwrap_or_default(),
             with_xattrs: self.xattrs,
             start_over: self.start_over,
