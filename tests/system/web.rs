@@ -115,6 +115,14 @@ fn pictures_are_displayed_in_a_browser() {
 }
 
 #[test]
+fn photos_are_sorted_by_date_in_a_browser() {
+    if let Some(reason) = missing_requirement(false, &["ffmpeg"]) {
+        return skip(&reason);
+    }
+    check("photos");
+}
+
+#[test]
 fn texts_are_edited_in_a_browser() {
     check("texts");
 }

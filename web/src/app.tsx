@@ -33,6 +33,7 @@ const pages: Record<string, Component> = {
   deleted: lazy(() => withTexts(import("./deleted/deleted-page"))),
   links: lazy(() => withTexts(import("./sharing/links-page"))),
   phone: lazy(() => withTexts(import("./phone/phone-page"))),
+  photos: lazy(() => withTexts(import("./photos/photos-page"))),
   recent: lazy(() => withTexts(import("./recent/recent-page"))),
   rooms: RoomsPage,
   search: lazy(() => withTexts(import("./search/search-page"))),

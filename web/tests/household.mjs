@@ -170,6 +170,7 @@ export const pages = {
     shows: (page) => text(page, /Deleted since|Same as now/),
   },
   photos: { at: `${folder}/Site photos?view=wall`, shows: (page) => page.locator(".tile img").first() },
+  "all-photos": { at: "/photos", shows: (page) => page.locator(".tile img").first() },
   viewer: {
     at: `${folder}/Site photos?open=IMG_2045.jpg`,
     shows: (page) => page.locator(".viewer img").first(),

@@ -129,6 +129,9 @@ function HealthSummary(props: { status: Status }) {
         <Show when={!props.status.has_backup}>
           <AdviceRow text={featureTexts().admin.noBackup} />
         </Show>
+        <For each={props.status.missing_decoders}>
+          {(name) => <AdviceRow text={featureTexts().admin.missingDecoder(name)} />}
+        </For>
       </ul>
     </section>
   );

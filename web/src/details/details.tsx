@@ -3,11 +3,13 @@
 import { For, Show, createMemo } from "solid-js";
 import type { Entry } from "../api/types";
 import type { FolderParams } from "../files/folder";
+import { isPicture } from "../files/kinds";
 import { displayName } from "../files/paths";
 import { hasThumbnail, Thumbnail } from "../files/thumbnail";
 import { formatExactTime, formatDateTime, formatSize, formatRelativeTime } from "../format";
 import { Icon, type IconName } from "../components/icon";
 import { featureTexts } from "../i18n";
+import { MediaDetails } from "./media";
 import { toggleDetails } from "./visibility";
 import { Versions } from "./versions";
 import "./details.css";
@@ -38,6 +40,9 @@ export function Details(props: DetailsProps) {
         {props.entry.type === "file" && formatSize(props.entry.size) + " · "}
         {texts().changed(formatDateTime(props.entry.modified_at))}
       </p>
+      <Show when={isPicture(props.entry)}>
+        <MediaDetails {...props} />
+      </Show>
       <Show when={props.entry.type === "file"}>
         <StorageLocations entry={props.entry} />
         <Versions {...props} />

@@ -1,6 +1,7 @@
 // A list of entries from several folders and projects, with the same shortcuts and commands as a folder.
 
-import { Match, Switch, createSignal, untrack, type JSX } from "solid-js";
+import { Match, Switch, createSignal, untrack, type Component, type JSX } from "solid-js";
+import { Dynamic } from "solid-js/web";
 import type { Entry, PlacedEntry } from "../api/types";
 import { findProject } from "../layout/projects";
 import { openMenu, type Command } from "../components/menu";
@@ -8,6 +9,7 @@ import { attempt } from "../components/toasts";
 import type { ListHandle } from "../components/virtual-list";
 import { Skeleton, EmptyState, ErrorState } from "../components/states";
 import { featureTexts } from "../i18n";
+import type { GalleryProps } from "../photos/gallery";
 import { rename } from "./changes";
 import type { Collection } from "./collection";
 import { createCommands, type Commands } from "./commands";
@@ -27,6 +29,10 @@ interface CollectionPageProps {
   subtitle?: JSX.Element;
   /** The empty state. */
   empty: { title: string; text?: string };
+  /** Shows the entries in place of the list. */
+  view?: Component<GalleryProps & { commands: Commands; onSelect: (index: number) => void }>;
+  /** Opens an entry. By default, it opens in its folder. */
+  onOpen?: (entry: Entry) => void;
 }
 
 export function CollectionPage(props: CollectionPageProps) {
@@ -35,7 +41,7 @@ export function CollectionPage(props: CollectionPageProps) {
   const drag = createDrag(() => "");
   const [renaming, setRenaming] = createSignal<string>();
   let listHandle: ListHandle | undefined;
-  const open = (entry: Entry) => openEntry(entry as PlacedEntry);
+  const open = (entry: Entry) => (props.onOpen ?? openEntry)(entry as PlacedEntry);
   const canWrite = (entry: Entry) => findProject(entry.project!)?.role !== "viewer";
   const baseCommands = createCommands({
     folder,
@@ -57,7 +63,7 @@ export function CollectionPage(props: CollectionPageProps) {
   function finishRename(entry: Entry, name: string | undefined) {
     setRenaming(undefined);
     if (name) attempt(() => rename(entry.project!, entry, name));
-    document.querySelector<HTMLElement>(".list")?.focus();
+    document.querySelector<HTMLElement>(".list, .gallery")?.focus();
   }
 
   return (
@@ -76,6 +82,25 @@ export function CollectionPage(props: CollectionPageProps) {
         </Match>
         <Match when={folder.total() === 0}>
           <EmptyState {...props.empty} />
+        </Match>
+        <Match when={props.view}>
+          <Dynamic
+            component={props.view}
+            folder={folder}
+            selection={selection}
+            commands={commands}
+            total={folder.total()!}
+            onHandle={(handle: ListHandle) => (listHandle = handle)}
+            onKeyDown={keys}
+            onOpen={open}
+            onMenu={(event: MouseEvent, entry: Entry) => openMenu(event, entry.name, forEntry(entry))}
+            onSelect={(index: number) => (
+              selection.selectOnly(index, false),
+              listHandle?.scrollToIndex(index)
+            )}
+            renaming={renaming()}
+            onRename={finishRename}
+          />
         </Match>
         <Match when={folder.total()}>
           {(total) => (

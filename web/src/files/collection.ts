@@ -28,33 +28,39 @@ export function createCollection<Query>(
   const [loaded, setLoaded] = createSignal<CollectionResult>();
   const [problem, setProblem] = createSignal<Problem>();
   let generation = 0;
-  let timer: number | undefined;
+  let isLoading = false;
+  let timer: ReturnType<typeof setTimeout> | undefined;
 
   async function reload() {
     const current = ++generation;
+    isLoading = true;
     try {
       const result = await load(query());
       if (current !== generation) return;
       setProblem(undefined);
+      // Reuse the objects of unchanged entries, so that their thumbnails stay on screen.
+      const unchanged = new Map(loaded()?.items.map((item) => [JSON.stringify(item), item]));
       // IDs are unique only within a project.
-      setLoaded({
-        ...result,
-        items: result.items.map((item) => ({ ...item, id: `${item.project}:${item.id}` })),
-      });
+      const items = result.items.map((item) => ({ ...item, id: `${item.project}:${item.id}` }));
+      setLoaded({ ...result, items: items.map((item) => unchanged.get(JSON.stringify(item)) ?? item) });
     } catch (error) {
       if (current === generation) setProblem(error as Problem);
+    } finally {
+      if (current === generation) isLoading = false;
     }
   }
 
+  function reloadSoon() {
+    timer ??= setTimeout(() => {
+      timer = undefined;
+      // Let a slow load finish, or a steady stream of changes would discard every result.
+      if (isLoading) reloadSoon();
+      else void reload();
+    }, RELOAD_THROTTLE_MS);
+  }
+
   createEffect(on(query, () => void reload()));
-  onCleanup(
-    onEvents(() => {
-      timer ??= window.setTimeout(() => {
-        timer = undefined;
-        void reload();
-      }, RELOAD_THROTTLE_MS);
-    }),
-  );
+  onCleanup(onEvents(reloadSoon));
   onCleanup(() => clearTimeout(timer));
 
   /** Keeps the collection's own order until the user chooses another. */

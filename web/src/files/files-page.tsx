@@ -1,7 +1,7 @@
 // The start page: the files in a folder.
 
 import { Match, Show, Switch, createEffect, createMemo, createSignal, lazy, onCleanup } from "solid-js";
-import { route, navigate, updateQuery, folderUrl, pageUrl } from "../router";
+import { route, navigate, folderUrl, pageUrl } from "../router";
 import type { Entry } from "../api/types";
 import { isDetailsOpen, toggleDetails } from "../details/visibility";
 import { findProject } from "../layout/projects";
@@ -24,6 +24,7 @@ import { FileList } from "./list";
 import { SelectionBar } from "./selection-bar";
 import { nameOf } from "./paths";
 import { createSelection } from "./selection";
+import { createFolderView } from "./view";
 
 const Viewer = lazy(async () => ({ default: (await withTexts(import("../viewer/viewer"))).Viewer }));
 const Gallery = lazy(async () => ({ default: (await import("../photos/gallery")).Gallery }));
@@ -35,19 +36,19 @@ export function FilesPage() {
   const name = () => route().segments[1]!;
   const project = createMemo(() => findProject(name()));
   const path = () => route().segments.slice(2).join("/");
-  const isGallery = () => route().query.get("view") === "wall";
-  const toggleView = () => updateQuery({ view: isGallery() ? undefined : "wall" }, { replace: true });
+  const { isGallery, toggle: toggleView, detectPhotos } = createFolderView(() => `${name()}/${path()}`);
   const params = createMemo(
     (): FolderParams => ({
       project: project()?.id ?? name(),
       path: path(),
-      sort: isGallery() ? "modified_at" : ((route().query.get("sort") ?? "name") as SortKey),
+      sort: isGallery() ? "taken_at" : ((route().query.get("sort") ?? "name") as SortKey),
       order: isGallery() || route().query.get("order") === "desc" ? "desc" : "asc",
     }),
     undefined,
     { equals: (a, b) => JSON.stringify(a) === JSON.stringify(b) },
   );
   const folder = createFolder(() => params());
+  detectPhotos(folder);
   const selection = createSelection(folder);
   const drag = createDrag(() => folder.params().project);
   const [renaming, setRenaming] = createSignal<string>();
@@ -93,7 +94,7 @@ export function FilesPage() {
   function finishRename(entry: Entry, next: string | undefined) {
     setRenaming(undefined);
     if (next) attempt(() => rename(folder.params().project, entry, next));
-    document.querySelector<HTMLElement>(".list")?.focus();
+    document.querySelector<HTMLElement>(".list, .gallery")?.focus();
   }
 
   return (
@@ -138,6 +139,8 @@ export function FilesPage() {
             onKeyDown={keys}
             onOpen={open}
             onMenu={(event, entry) => openMenu(event, entry.name, commands.forEntry(entry))}
+            renaming={renaming()}
+            onRename={finishRename}
           />
         </Match>
         <Match when={folder.total()}>

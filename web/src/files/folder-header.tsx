@@ -47,7 +47,7 @@ export function FolderHeader(props: FolderHeaderProps) {
           <Icon name="back" />
         </button>
         <button
-          class="btn icon desktop-only"
+          class="btn icon"
           aria-label={texts().gallery}
           aria-pressed={props.isGallery}
           title={`${texts().gallery} (V)`}
@@ -108,15 +108,10 @@ export function FolderHeader(props: FolderHeaderProps) {
 }
 
 /** Returns the commands that do not fit next to the name on a phone. */
-function phoneMenuCommands({ commands, isGallery, onToggleView }: FolderHeaderProps): Command[] {
+function phoneMenuCommands({ commands }: FolderHeaderProps): Command[] {
   const share: Command = { name: texts().share, icon: "people", run: () => commands.share() };
   return [
     ...(commands.canWrite() ? [share] : []),
-    {
-      name: isGallery ? texts().list : texts().gallery,
-      icon: isGallery ? "menu" : "gallery",
-      run: onToggleView,
-    },
     { name: texts().history, icon: "back", run: commands.openHistory },
   ];
 }

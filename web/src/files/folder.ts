@@ -9,7 +9,7 @@ import { me } from "../session/session";
 import { parentOf } from "./paths";
 
 /** `none` keeps the original order of a list that is not a folder. */
-export type SortKey = "name" | "size" | "modified_at" | "none";
+export type SortKey = "name" | "size" | "modified_at" | "taken_at" | "none";
 
 export interface FolderParams {
   /** The project ID. */
@@ -56,8 +56,9 @@ export function createFolder(params: Accessor<FolderParams>) {
       const isSameFolder = previous && next.project === previous.project && next.path === previous.path;
       visibleRange = { first: 0, last: PAGE_SIZE - 1 };
       // When only the order changes, keep the old rows until the new ones arrive. A different folder starts
-      // empty.
-      if (!isSameFolder) batch(() => (setTotal(undefined), setPages(new Map()), setRecentChanges(new Map())));
+      // empty, and so does a gallery, which would otherwise load thumbnails that it does not need.
+      if (!isSameFolder || next.sort === "taken_at")
+        batch(() => (setTotal(undefined), setPages(new Map()), setRecentChanges(new Map())));
       void reload();
     }),
   );
@@ -233,7 +234,8 @@ export function createFolder(params: Accessor<FolderParams>) {
     row,
     /** Records which rows are visible, and loads any that are missing. */
     setVisibleRange(first: number, last: number) {
-      visibleRange = { first, last };
+      // A gallery needs all entries, even while the viewer on top of it shows only a few.
+      visibleRange = params().sort === "taken_at" ? { first: 0, last: (total() || 1) - 1 } : { first, last };
       loadMissing();
     },
   };

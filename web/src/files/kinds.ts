@@ -39,3 +39,13 @@ export function iconOf(entry: Pick<Entry, "type" | "mime_type">): { name: IconNa
   const kind = kindOf(entry);
   return { name: ICONS[kind], class: `kind-${kind}` };
 }
+
+/** Returns true for images and videos. */
+export function isPicture(entry: Entry): boolean {
+  return ["image", "video"].includes(kindOf(entry));
+}
+
+/** Returns the date by which galleries sort an entry. A date without a time zone is read as local time. */
+export function dateOf(entry: Entry): string {
+  return entry.media?.taken_at ?? entry.modified_at;
+}

@@ -206,7 +206,7 @@ function activityText(folder: Folder, entry: Entry): string | undefined {
   return change.who ? texts().changed(change.who) : texts().changedNow;
 }
 
-function RenameInput(props: { name: string; onDone: (name: string | undefined) => void }) {
+export function RenameInput(props: { name: string; onDone: (name: string | undefined) => void }) {
   let field!: HTMLInputElement;
   let isDone = false;
   onMount(() => {

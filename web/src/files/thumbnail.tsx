@@ -1,15 +1,15 @@
 // Thumbnails, which the server generates.
 
-import { Show, createEffect, createSignal, on } from "solid-js";
+import { Show, createEffect, createMemo, createSignal, on } from "solid-js";
 import { contentUrl } from "../api/client";
 import type { Entry } from "../api/types";
 import { Icon } from "../components/icon";
 import type { FolderParams } from "./folder";
 import { iconOf } from "./kinds";
-import { projectOf } from "./paths";
+import { localId, projectOf } from "./paths";
 
 /** The types the server can decode. Those after GIF need an external tool installed on the server. */
-const THUMBNAIL_TYPES = /^image\/(jpeg|png|webp|gif|avif|hei[cf])$|^video|^audio|\/pdf$/;
+const THUMBNAIL_TYPES = /^image\/(jpeg|png|webp|gif|avif|hei[cf]|tiff|bmp)$|^video|^audio|\/pdf$/;
 
 interface ThumbnailProps {
   /** The folder that contains the file. */
@@ -28,7 +28,7 @@ export function hasThumbnail(entry: Entry): boolean {
 /** Returns the URL of a thumbnail. The URL changes with the content, so browsers can cache it. */
 export function thumbnailUrl({ folder, entry, size }: ThumbnailProps): string {
   // Use the version rather than the hash, because the server may not have computed the hash yet.
-  const content = `${entry.id}.${entry.version}`;
+  const content = `${localId(entry)}-${entry.version}`;
   return contentUrl(projectOf(entry, folder.project), entry.path, {
     thumb: `${size}`,
     v: content,
@@ -36,19 +36,24 @@ export function thumbnailUrl({ folder, entry, size }: ThumbnailProps): string {
   });
 }
 
-/** Shows a file's thumbnail, or its icon if it has none. */
+/** Shows a file's thumbnail, and its icon until the thumbnail arrives or if there is none. */
 export function Thumbnail(props: ThumbnailProps) {
   const [isMissing, setMissing] = createSignal(false);
-  const source = () => thumbnailUrl(props);
-  createEffect(on(source, () => setMissing(false)));
+  const [isLoaded, setLoaded] = createSignal(false);
+  const source = createMemo(() => thumbnailUrl(props));
+  createEffect(on(source, () => (setMissing(false), setLoaded(false))));
   return (
     <Show when={hasThumbnail(props.entry) && !isMissing()} fallback={<Icon {...iconOf(props.entry)} />}>
+      <Show when={!isLoaded()}>
+        <Icon {...iconOf(props.entry)} />
+      </Show>
       <img
         class="thumb"
         src={source()}
         alt=""
+        hidden={!isLoaded()}
         draggable={false}
-        onLoad={(event) => props.onLoad?.(event.currentTarget)}
+        onLoad={(event) => (setLoaded(true), props.onLoad?.(event.currentTarget))}
         onError={() => setMissing(true)}
       />
     </Show>

@@ -70,7 +70,6 @@ export const core: CoreTexts = {
     folderHeader: {
       add: "Hinzufügen",
       gallery: "Bilderwand",
-      list: "Liste",
       more: "Befehle für diesen Ordner",
       details: "Details",
       share: "Teilen",
@@ -169,13 +168,13 @@ export const core: CoreTexts = {
       recent: "Zuletzt",
       files: "Dateien",
       add: "Hinzufügen",
-      devices: "Geräte",
       deleted: "Gelöscht",
     },
     searchButton: { search: "Alles durchsuchen" },
   },
 
   photos: {
+    title: "Fotos",
     gallery: {
       dateLocale: "de",
       files: "Dateien",
@@ -446,6 +445,19 @@ export const features: FeatureTexts = {
       restored: (project) => `${project} wiederhergestellt`,
     },
     page: { title: "Server", people: "Personen und Projekte", health: "Zustand" },
+    missingDecoder: (name) => {
+      const files: Record<string, string> = {
+        ffmpeg: "Videos",
+        "heif-thumbnailer": "iPhone-Fotos (HEIC)",
+        "poppler-utils": "PDFs",
+      };
+      return [
+        `${files[name] ?? "Videos, HEIC-Fotos und PDFs"} haben keine Vorschau`,
+        name === "landlock"
+          ? "Aktiviere Landlock im Kernel des Servers."
+          : `Führe auf dem Server \`sudo apt install ${name}\` aus.`,
+      ];
+    },
     noBackup: [
       "Dieses Laufwerk hat keine Sicherung",
       "Fällt die Festplatte aus, sind die Dateien verloren. Starte den Server mit `--backup` und einem Ordner auf einer anderen Festplatte oder einem S3-Bucket.",
@@ -589,6 +601,9 @@ export const features: FeatureTexts = {
   details: {
     summary: {
       details: "Details",
+      taken: "Aufgenommen",
+      dimensions: "Abmessungen",
+      camera: "Kamera",
       close: "Details schließen",
       location: "Wo es ist",
       server: "Auf dem Server",
@@ -932,11 +947,18 @@ export const features: FeatureTexts = {
     },
   },
 
+  photos: {
+    empty: {
+      title: "Noch keine Fotos",
+      text: "Hier erscheinen die Fotos und Videos aus all deinen Projekten.",
+    },
+  },
+
   recent: {
     page: {
       title: "Zuletzt",
       empty: "Hier ist noch nichts",
-      emptyHint: "Hier stehen Dateien, die du oder andere ändern.",
+      emptyHint: "Hier stehen Dateien, die du oder andere hinzufügen oder ändern.",
     },
   },
 
@@ -1287,7 +1309,13 @@ export const features: FeatureTexts = {
   },
 
   viewer: {
-    content: { open: "In neuem Tab öffnen", download: "Herunterladen", noPreview: "Es gibt keine Vorschau." },
+    content: {
+      open: "In neuem Tab öffnen",
+      download: "Herunterladen",
+      unsupportedVideo:
+        "Dieser Browser kann das Video nicht abspielen. Lade es herunter, um es in einer anderen App anzusehen.",
+      noPreview: "Es gibt keine Vorschau.",
+    },
     controls: {
       close: "Schließen",
       position: (at, total) => `${formatNumber(at)} von ${formatNumber(total)}`,

@@ -72,7 +72,6 @@ export const core = {
     folderHeader: {
       add: "Add",
       gallery: "Gallery",
-      list: "List",
       more: "Actions for this folder",
       details: "Details",
       share: "Share",
@@ -172,13 +171,13 @@ export const core = {
       recent: "Recent",
       files: "Files",
       add: "Add",
-      devices: "Devices",
       deleted: "Deleted",
     },
     searchButton: { search: "Search everything" },
   },
 
   photos: {
+    title: "Photos",
     gallery: {
       /** The locale of the dates in the gallery. */
       dateLocale: "en-GB",
@@ -450,6 +449,19 @@ export const features = {
       restored: (project: string) => `Restored ${project}`,
     },
     page: { title: "Server", people: "People and projects", health: "Health" },
+    missingDecoder: (name: string) => {
+      const files: Record<string, string> = {
+        ffmpeg: "Videos",
+        "heif-thumbnailer": "iPhone photos (HEIC)",
+        "poppler-utils": "PDFs",
+      };
+      return [
+        `${files[name] ?? "Videos, HEIC photos and PDFs"} have no thumbnails`,
+        name === "landlock"
+          ? "Enable Landlock in the server’s kernel."
+          : `Run \`sudo apt install ${name}\` on the server.`,
+      ];
+    },
     noBackup: [
       "This drive has no backup",
       "If its disk fails, the files are lost. Start the server with `--backup` and a directory on another disk, or an S3 bucket.",
@@ -594,6 +606,9 @@ export const features = {
   details: {
     summary: {
       details: "Details",
+      taken: "Taken",
+      dimensions: "Dimensions",
+      camera: "Camera",
       close: "Close details",
       location: "Location",
       server: "On the server",
@@ -934,11 +949,15 @@ export const features = {
     },
   },
 
+  photos: {
+    empty: { title: "No photos yet", text: "The photos and videos in all your projects appear here." },
+  },
+
   recent: {
     page: {
       title: "Recent",
       empty: "Nothing here yet",
-      emptyHint: "Files that you or others change are listed here.",
+      emptyHint: "Files that you or others add or change are listed here.",
     },
   },
 
@@ -1290,7 +1309,12 @@ export const features = {
   },
 
   viewer: {
-    content: { open: "Open in a new tab", download: "Download", noPreview: "No preview available." },
+    content: {
+      open: "Open in a new tab",
+      download: "Download",
+      unsupportedVideo: "This browser cannot play this video. Download it to watch it in another app.",
+      noPreview: "No preview available.",
+    },
     controls: {
       close: "Close",
       position: (at: number, total: number) => `${formatNumber(at)} of ${formatNumber(total)}`,

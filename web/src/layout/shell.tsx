@@ -44,6 +44,7 @@ export function Shell(props: { children: JSX.Element }) {
           <Brand />
         </a>
         <PageLink page="recent" icon="clock" name={texts().recent} />
+        <PageLink page="photos" icon="image" name={coreTexts().photos.title} />
         <PageLink page="starred" icon="star" name={texts().starred} />
         <PageLink page="links" icon="link" name={texts().links} />
         <PageLink page="rooms" icon="send" name={texts().rooms} />

@@ -29,7 +29,7 @@ export function TabBar() {
     { name: texts().files, icon: "folder", page: "p" },
   ];
   const rightTabs = (): Tab[] => [
-    { name: texts().devices, icon: "laptop", page: "devices" },
+    { name: coreTexts().photos.title, icon: "image", page: "photos" },
     { name: texts().deleted, icon: "trash", page: "deleted" },
   ];
   return (

@@ -1,4 +1,4 @@
-// The aspect ratios of images, which become known as their thumbnails load.
+// The aspect ratios of images, from their metadata or else from their thumbnails as they load.
 
 import { createSignal } from "solid-js";
 import type { Entry } from "../api/types";
@@ -20,13 +20,17 @@ let timer: number | undefined;
 /** Returns an entry's width divided by its height. */
 export function aspectRatio(entry: Entry): number {
   if (!hasThumbnail(entry)) return ICON_RATIO;
-  const ratio = ratios().get(entry.id) ?? DEFAULT_RATIO;
+  const ratio = ratios().get(entry.id) ?? expectedRatio(entry);
   return Math.min(RATIO_RANGE.max, Math.max(RATIO_RANGE.min, ratio));
+}
+
+function expectedRatio({ media }: Entry): number {
+  return media?.width && media.height ? media.width / media.height : DEFAULT_RATIO;
 }
 
 export function recordRatio(entry: Entry, { naturalWidth, naturalHeight }: HTMLImageElement) {
   const ratio = naturalWidth / naturalHeight;
-  if (Math.abs((ratiosById.get(entry.id) ?? DEFAULT_RATIO) - ratio) < 0.02) return;
+  if (Math.abs((ratiosById.get(entry.id) ?? expectedRatio(entry)) - ratio) < 0.02) return;
   ratiosById.set(entry.id, ratio);
   timer ??= window.setTimeout(() => {
     timer = undefined;

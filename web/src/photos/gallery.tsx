@@ -8,6 +8,7 @@ import type { Folder } from "../files/folder";
 import { kindOf } from "../files/kinds";
 import { onLongPress } from "../files/long-press";
 import { displayName } from "../files/paths";
+import { RenameInput } from "../files/row";
 import { Thumbnail } from "../files/thumbnail";
 import type { Selection } from "../files/selection";
 import { Icon } from "../components/icon";
@@ -15,6 +16,7 @@ import type { ListHandle } from "../components/virtual-list";
 import { coreTexts } from "../i18n";
 import { computeLayout, type Box } from "./layout";
 import { recordRatio, aspectRatio } from "./aspect-ratios";
+import { Cover } from "./cover";
 import { DateScrubber } from "./date-scrubber";
 import "./gallery.css";
 
@@ -27,7 +29,7 @@ const DIMENSIONS = {
 /** How far outside the viewport to load images. */
 const OVERSCAN_PX = 600;
 
-interface GalleryProps {
+export interface GalleryProps {
   folder: Folder;
   selection: Selection;
   total: number;
@@ -35,6 +37,11 @@ interface GalleryProps {
   onKeyDown: (event: KeyboardEvent) => void;
   onOpen: (entry: Entry) => void;
   onMenu: (event: MouseEvent, entry: Entry) => void;
+  /** The ID of the entry whose name is being edited. */
+  renaming?: string;
+  onRename?: (entry: Entry, name: string | undefined) => void;
+  /** Called with the index of the last tile in or near the viewport. */
+  onReach?: (index: number) => void;
 }
 
 export function Gallery(props: GalleryProps) {
@@ -61,6 +68,7 @@ export function Gallery(props: GalleryProps) {
   const boxes = createMemo(() => new Map(visible().map((box) => [entries()[box.index]!, box])));
   const days = createMemo(() => layout().days.filter(isNear));
   const firstVisible = () => layout().boxes.find((box) => box.top + dimensions().rowHeight > top());
+  createEffect(() => props.onReach?.(visible().at(-1)?.index ?? 0));
 
   const measure = () => {
     setTop(scroller.scrollTop);
@@ -163,6 +171,7 @@ function Tile(props: GalleryProps & { entry: Entry; box: Box | undefined; height
   const isSelected = () => props.selection.has(props.entry.id);
 
   function onClick(event: MouseEvent) {
+    if (props.renaming === props.entry.id) return;
     const isCheck = (event.target as Element).closest(".check") !== null;
     const isTapWhileSelecting =
       (event as PointerEvent).pointerType === "touch" && props.selection.selected().size > 0;
@@ -176,6 +185,7 @@ function Tile(props: GalleryProps & { entry: Entry; box: Box | undefined; height
     <div
       id={`tile-${box().index}`}
       class="tile"
+      data-kind={kindOf(props.entry)}
       classList={{ selected: isSelected(), active: props.selection.active() === box().index }}
       role="option"
       aria-selected={isSelected()}
@@ -199,7 +209,15 @@ function Tile(props: GalleryProps & { entry: Entry; box: Box | undefined; height
         size={256}
         onLoad={(image) => recordRatio(props.entry, image)}
       />
-      <span class="truncate">{displayName(props.entry.name)}</span>
+      <Show when={props.entry.type === "folder"}>
+        <Cover folder={props.folder.params()} entry={props.entry} />
+      </Show>
+      <Show
+        when={props.renaming === props.entry.id}
+        fallback={<span class="truncate">{displayName(props.entry.name)}</span>}
+      >
+        <RenameInput name={props.entry.name} onDone={(name) => props.onRename?.(props.entry, name)} />
+      </Show>
       <Show when={kindOf(props.entry) === "video"}>
         <span class="video-badge">
           <Icon name="play" small />

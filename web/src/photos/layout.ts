@@ -1,6 +1,7 @@
 // Lays out images in justified rows of equal height, with a heading for each day.
 
 import type { Entry } from "../api/types";
+import { dateOf } from "../files/kinds";
 
 export interface Box {
   /** The entry's index in the folder. */
@@ -61,11 +62,12 @@ export function computeLayout(
 
   let day = "";
   entries.forEach((entry, index) => {
-    const entryDay = new Date(entry.modified_at).toDateString();
+    // Folders come first, and have no heading.
+    const entryDay = entry.type === "folder" ? day : new Date(dateOf(entry)).toDateString();
     if (entryDay !== day) {
       endRow(false);
       day = entryDay;
-      days.push({ time: entry.modified_at, top });
+      days.push({ time: dateOf(entry), top });
       top += headingHeight;
     }
     const boxWidth = ratioOf(entry) * rowHeight;

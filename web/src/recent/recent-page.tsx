@@ -1,4 +1,4 @@
-// The most recently changed files across all projects.
+// The files that recently arrived or changed in all projects.
 
 import { api } from "../api/client";
 import { createCollection } from "../files/collection";
@@ -12,7 +12,11 @@ const limit = 200;
 export default function RecentPage() {
   const collection = createCollection(
     () => limit,
-    () => api.get("/api/recent", { query: { limit } }),
+    async () => {
+      const { items } = await api.get("/api/recent", { query: { limit } });
+      // Show the time that the list is sorted by.
+      return { items: items.map((item) => ({ ...item, modified_at: item.arrived_at! })) };
+    },
   );
   return (
     <CollectionPage

@@ -12,6 +12,7 @@ import { Icon } from "../components/icon";
 import { Spinner } from "../documents/spinner";
 import { featureTexts } from "../i18n";
 import { withTexts } from "../i18n/load";
+import { VideoView } from "./video";
 import { createZoom } from "./zoom";
 
 const Text = lazy(() => withTexts(import("../documents/text")));
@@ -64,17 +65,15 @@ export function FileContent(props: ContentProps) {
         <ImageView {...props} url={url()} />
       </Match>
       <Match when={kind() === "video"}>
-        <video
-          src={url()}
+        <VideoView
+          file={props.file}
+          url={url()}
           poster={thumbnailUrl({ folder: props.folder, entry: props.file, size: 1024 })}
-          controls
-          autoplay
-          playsinline
-          onPlay={reclaimKeyboard}
-          onPause={reclaimKeyboard}
-          onSeeked={reclaimKeyboard}
-          onVolumeChange={reclaimKeyboard}
-          aria-label={props.file.name}
+          fallback={
+            <FileCard file={props.file} url={url()}>
+              <p>{texts().unsupportedVideo}</p>
+            </FileCard>
+          }
         />
       </Match>
       <Match when={kind() === "audio"}>
@@ -84,11 +83,6 @@ export function FileContent(props: ContentProps) {
       </Match>
     </Switch>
   );
-}
-
-/** After a click on a video control, Chromium would keep all key events inside the controls, even Esc. */
-function reclaimKeyboard({ currentTarget: video }: { currentTarget: HTMLVideoElement }) {
-  if (video.matches(":hover:focus-within")) video.focus();
 }
 
 /** Shows an image's thumbnail immediately, then the original on top of it. */

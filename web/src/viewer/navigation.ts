@@ -6,6 +6,7 @@ import type { Entry } from "../api/types";
 import type { Folder } from "../files/folder";
 import { joinPath } from "../files/paths";
 import { attempt } from "../components/toasts";
+import { viewerName } from "./open-file";
 
 /** The number of files that the filmstrip shows on each side. */
 const FILMSTRIP_RADIUS = 12;
@@ -13,7 +14,7 @@ const FILMSTRIP_RADIUS = 12;
 /** Locates the named file in `folder`, even if that part of the list has not been loaded. */
 export function createFileNavigation(folder: Folder, name: Accessor<string>) {
   const index = createMemo(() => {
-    const found = [...folder.pages().values()].flat().find((item) => item.name === name());
+    const found = [...folder.pages().values()].flat().find((item) => viewerName(item) === name());
     return found && folder.indexOf(found.id);
   });
   const [standalone, setStandalone] = createSignal<Entry>();
@@ -22,7 +23,9 @@ export function createFileNavigation(folder: Folder, name: Accessor<string>) {
   const file = createMemo<Entry | undefined>(
     // Keep a file that moves out of the loaded range, because the user may be editing it.
     (last) =>
-      index() === undefined ? [standalone(), last].find((one) => one?.name === name()) : folder.row(index()!),
+      index() === undefined
+        ? [standalone(), last].find((one) => one && viewerName(one) === name())
+        : folder.row(index()!),
     undefined,
     { equals: (a, b) => identity(a) === identity(b) },
   );
@@ -42,10 +45,15 @@ export function createFileNavigation(folder: Folder, name: Accessor<string>) {
   /** Loads a file that is far down the list, and its neighbors. */
   async function find(wanted: string) {
     const { project, path, sort, order, at } = folder.params();
-    const params = { project, path: joinPath(path, wanted) };
-    setStandalone(
-      await api.get("/api/projects/{project}/files/{path}", { params, query: { meta: true, at } }),
-    );
+    const [ownProject, ...names] = wanted.split("/");
+    const params = project
+      ? { project, path: joinPath(path, wanted) }
+      : { project: ownProject!, path: names.join("/") };
+    const entry = await api.get("/api/projects/{project}/files/{path}", {
+      params,
+      query: { meta: true, at },
+    });
+    setStandalone(project ? entry : { ...entry, project: ownProject });
     if (sort !== "name") return;
     const query = { path, sort, order, at, from: wanted, limit: 1 };
     const { offset } = await api.get("/api/projects/{project}/entries", { params: { project }, query });

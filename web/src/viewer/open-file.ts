@@ -1,6 +1,7 @@
 // Tracks which file is open. This is part of the URL, so Back closes the file and a copied URL opens it for a
 // colleague.
 
+import type { Entry } from "../api/types";
 import { route, navigate, updateQuery } from "../router";
 
 /** True if the previous history entry is the page that the file was opened from. */
@@ -8,6 +9,9 @@ let canGoBack = false;
 
 /** Returns the name of the open file. */
 export const openFileName = () => route().query.get("open") ?? undefined;
+
+/** Returns the name that opens an entry. In a list that spans projects, it includes the project and path. */
+export const viewerName = ({ project, path, name }: Entry) => (project ? `${project}/${path}` : name);
 
 /** Opens a file in the current folder, replacing any file that is already open. */
 export function openFile(name: string) {

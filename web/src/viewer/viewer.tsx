@@ -7,8 +7,8 @@ import { Details } from "../details/details";
 import { isDetailsOpen, toggleDetails } from "../details/visibility";
 import type { Commands } from "../files/commands";
 import type { Folder } from "../files/folder";
-import { kindOf } from "../files/kinds";
-import { displayName } from "../files/paths";
+import { dateOf, isPicture } from "../files/kinds";
+import { displayName, nameOf, projectOf } from "../files/paths";
 import { Thumbnail } from "../files/thumbnail";
 import { formatDateTime } from "../format";
 import { Icon } from "../components/icon";
@@ -17,11 +17,10 @@ import { isStarred } from "../starred/stars";
 import { featureTexts } from "../i18n";
 import { FileContent, isText } from "./content";
 import { createFileNavigation } from "./navigation";
-import { closeFile, openFile } from "./open-file";
+import { closeFile, openFile, viewerName } from "./open-file";
 import "./viewer.css";
 
 const texts = () => featureTexts().viewer.controls;
-const isPicture = (file: Entry) => ["image", "video"].includes(kindOf(file));
 
 interface ViewerProps {
   folder: Folder;
@@ -45,11 +44,15 @@ export function Viewer(props: ViewerProps) {
   // The focus may have been inside the previous file's content.
   createEffect(on(navigation.file, () => document.activeElement === document.body && stage.focus()));
 
-  const isEnd = (end: 0 | -1) => navigation.filmstrip().at(end)?.name === props.name;
+  const isEnd = (end: 0 | -1) => navigation.filmstrip().map(viewerName).at(end) === props.name;
+  const folderOf = (file: Entry) => ({
+    ...props.folder.params(),
+    project: projectOf(file, props.folder.params().project),
+  });
   const step = (direction: 1 | -1) =>
     attempt(async () => {
       const next = await navigation.next(direction);
-      if (next) openFile(next.name);
+      if (next) openFile(viewerName(next));
     });
 
   const remove = () =>
@@ -58,7 +61,7 @@ export function Viewer(props: ViewerProps) {
       const next = (await navigation.next(1)) ?? (await navigation.next(-1));
       selectCurrent();
       props.commands.remove(file);
-      if (next) openFile(next.name);
+      if (next) openFile(viewerName(next));
       else closeFile();
     });
 
@@ -97,7 +100,7 @@ export function Viewer(props: ViewerProps) {
         classList={{ themed: navigation.file() && !isPicture(navigation.file()!) }}
         role="dialog"
         aria-modal="true"
-        aria-label={props.name}
+        aria-label={nameOf(props.name)}
         tabindex="-1"
         onKeyDown={onKeyDown}
       >
@@ -106,9 +109,9 @@ export function Viewer(props: ViewerProps) {
             <Icon name="left" />
           </button>
           <p class="grow truncate">
-            <span class="strong">{displayName(props.name)}</span>
+            <span class="strong">{displayName(nameOf(props.name))}</span>
             <Show when={navigation.file()}>
-              {(file) => <small class="desktop-only">{formatDateTime(file().modified_at)}</small>}
+              {(file) => <small class="desktop-only">{formatDateTime(dateOf(file()))}</small>}
             </Show>
             <Show when={navigation.index() !== undefined}>
               <small class="desktop-only">
@@ -134,7 +137,7 @@ export function Viewer(props: ViewerProps) {
               // A text file stays mounted while it is saved, and loads new versions itself.
               <Show when={isText(file()) ? file().path : `${file().id}/${file().version}`} keyed>
                 <FileContent
-                  folder={props.folder.params()}
+                  folder={folderOf(file())}
                   file={file()}
                   canWrite={props.commands.canWrite()}
                   onStep={step}
@@ -154,7 +157,7 @@ export function Viewer(props: ViewerProps) {
         </div>
         <Show when={isDetailsOpen() && navigation.file()}>
           {(file) => (
-            <Details folder={props.folder.params()} entry={file()} canWrite={props.commands.canWrite()} />
+            <Details folder={folderOf(file())} entry={file()} canWrite={props.commands.canWrite()} />
           )}
         </Show>
         <Filmstrip folder={props.folder} files={navigation.filmstrip()} name={props.name} />
@@ -164,7 +167,7 @@ export function Viewer(props: ViewerProps) {
 }
 
 function FileButtons(props: ViewerProps & { file: Entry; onSelect: () => void; onRemove: () => void }) {
-  const hasStar = () => isStarred(props.folder.params().project, props.file);
+  const hasStar = () => isStarred(projectOf(props.file, props.folder.params().project), props.file);
   return (
     <>
       <Show when={props.commands.canWrite()}>
@@ -222,8 +225,8 @@ function Filmstrip(props: { folder: Folder; files: Entry[]; name: string }) {
             aria-label={file.name}
             title={displayName(file.name)}
             data-caption={isPicture(file) ? undefined : displayName(file.name)}
-            aria-current={file.name === props.name ? "true" : undefined}
-            onClick={() => openFile(file.name)}
+            aria-current={viewerName(file) === props.name ? "true" : undefined}
+            onClick={() => openFile(viewerName(file))}
           >
             <Thumbnail folder={props.folder.params()} entry={file} size={256} />
           </button>

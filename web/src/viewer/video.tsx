@@ -1,0 +1,44 @@
+// Plays a video, or shows a fallback if the browser does not support its format.
+
+import { Show, createSignal, type JSX } from "solid-js";
+import type { Entry } from "../api/types";
+
+export function VideoView(props: { file: Entry; url: string; poster: string; fallback: JSX.Element }) {
+  const [isUnsupported, setUnsupported] = createSignal(false);
+
+  /** A browser that lacks only the video codec plays the sound, and reports no error. */
+  function checkPicture({ currentTarget: video }: { currentTarget: HTMLVideoElement }) {
+    if (video.videoWidth > 0) return;
+    // The file may really have only sound, unless the server found a size or a frame in it.
+    if (props.file.media?.width) return setUnsupported(true);
+    const frame = new Image();
+    frame.addEventListener("load", () => setUnsupported(true));
+    frame.src = props.poster;
+  }
+
+  return (
+    <Show when={!isUnsupported()} fallback={props.fallback}>
+      <video
+        src={props.url}
+        poster={props.poster}
+        controls
+        autoplay
+        playsinline
+        onLoadedData={checkPicture}
+        onError={({ currentTarget }) =>
+          setUnsupported(currentTarget.error?.code !== MediaError.MEDIA_ERR_NETWORK)
+        }
+        onPlay={reclaimKeyboard}
+        onPause={reclaimKeyboard}
+        onSeeked={reclaimKeyboard}
+        onVolumeChange={reclaimKeyboard}
+        aria-label={props.file.name}
+      />
+    </Show>
+  );
+}
+
+/** After a click on a video control, Chromium would keep all key events inside the controls, even Esc. */
+function reclaimKeyboard({ currentTarget: video }: { currentTarget: HTMLVideoElement }) {
+  if (video.matches(":hover:focus-within")) video.focus();
+}
