@@ -16,7 +16,8 @@ const chunkGroups = [
   { name: "app", tags: ["$initial" as const] },
   { name: "components", test: /src\/components\/(?!card)/ },
   { name: "search", test: /src\/(search|recent|starred)\// },
-  { name: "details", test: /src\/details\// },
+  { name: "viewer", test: /src\/(details|viewer|photos)\/(?!photos-page)/ },
+  { name: "history", test: /src\/(history|deleted)\// },
 ];
 
 export default defineConfig({
