@@ -12,6 +12,9 @@ const ADMIN_FILES = /server-page/;
 /** Rooms have their own limit: their word list and Argon2 alone take 8 KB, and few visits need them. */
 const MAX_ROOMS_BYTES = 35_000;
 const ROOM_FILES = /room/;
+/** Share links and invitations have their own limit, which includes their texts in all languages. */
+const MAX_GUEST_BYTES = 10_000;
+const GUEST_FILES = /guest/;
 /** The readers that load only when a document is opened. Markdown alone would take a tenth of the total. */
 export const EXEMPT_FILES = /pdf|highlight|markdown|office/;
 /** Matches the module ID of one part of a catalog. See `src/i18n/load.ts`. */
@@ -34,7 +37,7 @@ export function budget(): Plugin {
       const catalogFiles = catalogs.flatMap(({ core, features }) => [core, features]);
       const appFiles = [...sizes.keys()].filter((name) => !catalogFiles.includes(name));
       const pageFiles = appFiles.filter(
-        (name) => ![EXEMPT_FILES, ROOM_FILES, ADMIN_FILES].some((files) => files.test(name)),
+        (name) => ![EXEMPT_FILES, ROOM_FILES, ADMIN_FILES, GUEST_FILES].some((files) => files.test(name)),
       );
 
       // A user needs only one language, so the largest one counts.
@@ -42,16 +45,19 @@ export function budget(): Plugin {
       const total = Math.max(...catalogs.map(({ core, features }) => sum([...pageFiles, core, features])));
       const rooms = sum(appFiles.filter((name) => ROOM_FILES.test(name)));
       const admin = sum(appFiles.filter((name) => ADMIN_FILES.test(name)));
+      const guests = sum(appFiles.filter((name) => GUEST_FILES.test(name)));
 
       console.log(`before the first rows: ${initial} of ${MAX_INITIAL_BYTES} bytes`);
       console.log(`members' pages: ${total} of ${MAX_TOTAL_BYTES} bytes`);
       console.log(`rooms: ${rooms} of ${MAX_ROOMS_BYTES} bytes`);
       console.log(`admin pages: ${admin} of ${MAX_ADMIN_BYTES} bytes`);
+      console.log(`guest pages: ${guests} of ${MAX_GUEST_BYTES} bytes`);
       if (
         initial > MAX_INITIAL_BYTES ||
         total > MAX_TOTAL_BYTES ||
         rooms > MAX_ROOMS_BYTES ||
-        admin > MAX_ADMIN_BYTES
+        admin > MAX_ADMIN_BYTES ||
+        guests > MAX_GUEST_BYTES
       )
         this.error("the bundle is over its size budget: load more of the app on demand");
     },

@@ -5,7 +5,7 @@
 import { copyFile, mkdir } from "node:fs/promises";
 import { fileURLToPath } from "node:url";
 import { logIn, startBrowser } from "./tests/browser.mjs";
-import { withPage, seedDrive, pages } from "./tests/household.mjs";
+import { withGuestPage, withPage, seedDrive, guestPages, pages } from "./tests/household.mjs";
 import { startServer } from "./tests/server.mjs";
 
 const all = fileURLToPath(new URL("pictures/", import.meta.url));
@@ -45,7 +45,9 @@ try {
       const about = await (await route.fetch()).json();
       await route.fulfill({ json: { ...about, public_url: "https://drive.example" } });
     });
-    await screenshot(page, "link", size);
+    for (const [name, one] of Object.entries(guestPages)) {
+      if (isSelected(name)) await withGuestPage(page, server, anna, one, () => screenshot(page, name, size));
+    }
     await page.goto(server.url);
     await page.getByLabel("Password").waitFor();
     await screenshot(page, "start", size);

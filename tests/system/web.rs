@@ -65,6 +65,11 @@ fn keyboard_navigation_works_in_a_browser() {
 }
 
 #[test]
+fn guests_use_links_and_invitations_in_a_browser() {
+    check("guests");
+}
+
+#[test]
 fn large_folders_are_used_in_a_browser() {
     check("large");
 }

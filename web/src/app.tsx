@@ -3,7 +3,7 @@
 import { ErrorBoundary, Match, Show, Suspense, Switch, createEffect, lazy, onMount } from "solid-js";
 import type { Component } from "solid-js";
 import { Dynamic } from "solid-js/web";
-import { route, navigate, folderUrl } from "./router";
+import { isGuest, route, navigate, folderUrl } from "./router";
 import type { Problem } from "./api/client";
 import { recoverDrafts } from "./documents/stored-drafts";
 import { FilesPage } from "./files/files-page";
@@ -23,6 +23,7 @@ import { loadLinks } from "./sharing/links";
 import { loadStars } from "./starred/stars";
 import { withTexts } from "./i18n/load";
 
+const GuestPage = lazy(() => withTexts(import("./guests/guest-page")));
 const LinkLogIn = lazy(() => withTexts(import("./phone/link-login")));
 const RoomsPage = lazy(() => withTexts(import("./rooms/rooms-page")));
 const PastPage = lazy(() => withTexts(import("./history/history-page")));
@@ -43,10 +44,14 @@ const pages: Record<string, Component> = {
 };
 
 export function App() {
-  addEventListener("keydown", handleGlobalShortcut);
+  const isForGuests = isGuest() || route().segments[0] === "invite";
+  if (!isForGuests) addEventListener("keydown", handleGlobalShortcut);
   return (
     <>
       <Switch>
+        <Match when={isForGuests}>
+          <GuestPage />
+        </Match>
         <Match when={me() !== undefined && route() && location.hash.includes("secret=")}>
           <LinkLogIn />
         </Match>

@@ -1,7 +1,7 @@
 // The entry point. Other modules do nothing when they are imported, so the app starts here.
 
 import { render } from "solid-js/web";
-import { startRouter } from "./router";
+import { isGuest, startRouter } from "./router";
 import { configureApi } from "./api/client";
 import { watchNetwork } from "./api/events";
 import { App } from "./app";
@@ -34,14 +34,15 @@ restorePreferences();
 
 // The session request runs while the translation catalog downloads, so the catalog adds no round trip.
 const i18nReady = initI18n();
-void loadSession()
-  .catch((error: unknown) => i18nReady.then(() => showError(error)))
-  .then(async () => {
-    if (!import.meta.env.PROD) return;
-    const { registerServiceWorker, watchForUpgrades } = await import("./install/install");
-    registerServiceWorker();
-    watchForUpgrades();
-  });
+if (!isGuest())
+  void loadSession()
+    .catch((error: unknown) => i18nReady.then(() => showError(error)))
+    .then(async () => {
+      if (!import.meta.env.PROD) return;
+      const { registerServiceWorker, watchForUpgrades } = await import("./install/install");
+      registerServiceWorker();
+      watchForUpgrades();
+    });
 
 // Not a top-level `await`: the catalog imports from this chunk, so the two would wait for each other.
 void i18nReady.then(() => render(() => <App />, document.body));

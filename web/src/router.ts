@@ -18,9 +18,16 @@ export interface Route {
 const [route, setRoute] = createSignal<Route>({ segments: [], query: new URLSearchParams() });
 export { route };
 
+let isLink = false;
+/**
+ * Returns true on the pages of a share link, even for a user who is logged in. There, the link's token takes
+ * the place of the project, and paths are relative to the shared folder.
+ */
+export const isGuest = () => isLink;
+
 /** Reads the current URL, and follows the Back and Forward buttons. */
 export function startRouter() {
-  setRoute(parseRoute());
+  isLink = setRoute(parseRoute()).segments[0] === "s";
   addEventListener("popstate", () => setRoute(parseRoute()));
 }
 
@@ -52,7 +59,7 @@ export function pageUrl(...segments: string[]): string {
 
 /** Returns the URL of a folder or file in a project. With `at`, the URL shows its state at that time. */
 export function folderUrl(project: string, path: string, at?: string): string {
-  const url = pageUrl("p", project, ...path.split("/").filter(Boolean));
+  const url = pageUrl(isLink ? "s" : "p", project, ...path.split("/").filter(Boolean));
   return at ? `${url}?at=${encodeURIComponent(at)}` : url;
 }
 
@@ -70,6 +77,7 @@ export function handleLinkClick(event: MouseEvent) {
 
 function isAppPath(path: string): boolean {
   const firstSegment = path.slice(basePath.length).split("/")[1] ?? "";
+  if (isLink) return path.startsWith(pageUrl(...route().segments.slice(0, 2)));
   return !["api", "dav", "s", "remote.php", "invite", "auth"].includes(firstSegment);
 }
 

@@ -33,13 +33,14 @@ export async function startBrowser() {
     /** Closes all pages. An open page would react to the changes of later tests, and slow them down. */
     closePages: () => Promise.all(browser.contexts().map((context) => context.close())),
     /** Opens a page in a new session. `size` is `desktop` or `phone`, and `scheme` `light` or `dark`. */
-    async open(url, { size = "desktop", scheme = "light", hasWorker = true } = {}) {
+    async open(url, { size = "desktop", scheme = "light", hasWorker = true, ...contextOptions } = {}) {
       const context = await browser.newContext({
         viewport: sizes[size],
         colorScheme: scheme,
         hasTouch: size === "phone",
         locale: "en-GB",
         reducedMotion: "reduce",
+        ...contextOptions,
       });
       // Playwright does not guarantee that routes intercept requests from a page with a service worker.
       if (!hasWorker) await context.addInitScript(() => delete Navigator.prototype.serviceWorker);

@@ -2,6 +2,7 @@
 // `pictures.mjs` takes screenshots of them.
 
 import { uploadWithShortcut } from "./browser.mjs";
+import { pdf } from "./pdf.mjs";
 import { offer } from "./rooms.mjs";
 
 const day = 86_400;
@@ -17,7 +18,6 @@ const documents = [
   ["Tile samples.zip", 610, 23],
   ["Invoices/2026-11 Tiles.pdf", 48, 30],
   ["Invoices/2026-12 Electrician.pdf", 52, 13],
-  ["Plans/Ground floor.pdf", 330, 22],
   ["Old plan.pdf", 190, 40],
   ["Paint colours.xlsx", 22, 35],
   ["Offer Berg.docx", 160, 33],
@@ -70,6 +70,7 @@ export async function seedDrive(server, browser) {
   );
   for (const name of ["Our photos", "Rowing club"]) await post("projects", { name });
   for (const [name, kilobytes, age] of documents) await put(name, Buffer.alloc(kilobytes * 1000, name), age);
+  await put("Plans/Ground floor.pdf", pdf(["Kitchen and hall", "Living room"]), 22);
   const studio = await browser.open("about:blank");
   for (let number = 1; number <= 14; number++) {
     await put(`Site photos/IMG_${2040 + number}.jpg`, await photo(studio, number), number < 8 ? 9 : 2);
@@ -211,6 +212,68 @@ export const pages = {
     end: (page) => button(page, "Skip all").click(),
   },
 };
+
+/** Chooses files with a guest's *Add files* button. */
+export async function addAsGuest(page, files) {
+  const chooser = page.waitForEvent("filechooser");
+  await button(page, "Add files").click();
+  await (await chooser).setFiles(files);
+}
+
+const sample = (name, size) => ({ name, mimeType: "application/octet-stream", buffer: Buffer.alloc(size) });
+const photos = { path: "Renovation/Site photos" };
+const inbox = { path: "Renovation/Invoices", kind: "upload", upload_bytes: 1e6 };
+
+/** For each page that guests see: its share link, invitation or URL, the steps, and the expected content. */
+export const guestPages = {
+  link: { share: photos, shows: (page) => page.locator(".tile img") },
+  "link-viewer": {
+    share: photos,
+    act: (page) => page.getByRole("option", { name: "IMG_2050.jpg" }).click(),
+    shows: (page) => page.locator(".image-view img"),
+  },
+  "link-list": { share: { path: "Renovation", kind: "both" }, shows: (page) => link(page, "Budget.xlsx") },
+  "link-photo": {
+    share: { path: "Renovation/Front door.jpg" },
+    shows: (page) => page.locator(".image-view img"),
+  },
+  "link-pdf": {
+    share: { path: "Renovation/Plans/Ground floor.pdf" },
+    shows: (page) => text(page, "Kitchen and hall"),
+  },
+  "link-file": { share: { path: "Renovation/Tile samples.zip" }, shows: (page) => page.locator(".card") },
+  "link-once": {
+    share: { path: "Renovation/Budget.xlsx", downloads: 1 },
+    shows: (page) => link(page, "Download"),
+  },
+  "link-upload": { share: inbox, shows: (page) => button(page, "Add files") },
+  "link-uploaded": {
+    share: inbox,
+    act: (page) =>
+      addAsGuest(page, [sample("Paint.docx", 48e3), sample("Tour.mov", 2e6), sample("Sink.docx", 92e3)]),
+    shows: (page) => text(page, "2 files arrived, 1 did not"),
+  },
+  "link-password": { share: { ...photos, password: "open sesame" }, shows: (page) => button(page, "Open") },
+  "link-gone": { at: "/s/expired", shows: (page) => text(page, "This link does not work") },
+  invitation: {
+    invite: { role: "editor" },
+    act: (page) => page.getByLabel("Your name").fill("Oma Erna"),
+    shows: (page) => button(page, "Sign up and join"),
+  },
+  "invitation-gone": { at: "/invite/used", shows: (page) => text(page, "This invitation does not work") },
+};
+
+/** Shows one of `guestPages` while the callback runs. `by` creates its link, which is removed afterwards. */
+export async function withGuestPage(page, server, by, { share, invite, at, act, shows }, look) {
+  const collection = `/api/projects/home/${share ? "shares" : "invites"}`;
+  const body = { ...(share ?? invite), expires: new Date(Date.now() + 7 * day * 1000) };
+  const created = at ? undefined : await (await server.send("POST", collection, { by, body })).json();
+  await page.goto(new URL(at ?? created.link, server.url).href);
+  await act?.(page);
+  await shows(page).first().waitFor();
+  await look();
+  if (created) await server.send("DELETE", `${collection}/${created.id}`, { by });
+}
 
 /** Shows one of `pages` while the callback runs. */
 export async function withPage(page, { at, act, shows, end }, look) {

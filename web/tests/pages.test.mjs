@@ -5,7 +5,7 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import { after, before, test } from "node:test";
 import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
-import { withPage, seedDrive, pages, visit } from "./household.mjs";
+import { withGuestPage, withPage, seedDrive, guestPages, pages, visit } from "./household.mjs";
 import { startServer } from "./server.mjs";
 
 let server, browser, anna, link;
@@ -26,9 +26,7 @@ async function assertAccessibleInBothSchemes(page) {
 
 for (const size of ["desktop", "phone"])
   test(`each page is accessible, and fits the screen: ${size}`, async () => {
-    const page = await browser.open(link, { size });
-    await assertAccessibleInBothSchemes(page);
-    await page.goto(server.url);
+    const page = await browser.open(server.url, { size });
     await page.getByLabel("Password").waitFor();
     await assertAccessibleInBothSchemes(page);
     await logIn(page, anna);
@@ -43,6 +41,23 @@ for (const size of ["desktop", "phone"])
     }
     assert.deepEqual(faults, []);
     assertNoFaults(page);
+    await page.close();
+  });
+
+for (const size of ["desktop", "phone"])
+  test(`each guest page is accessible, and fits the screen: ${size}`, async () => {
+    const page = await browser.open(link, { size });
+    const faults = [];
+    for (const [name, one] of Object.entries(guestPages)) {
+      await withGuestPage(page, server, anna, one, async () => {
+        await assertAccessibleInBothSchemes(page).catch((error) => faults.push(`${name}: ${error.actual}`));
+        const tooWide = (all) => all.some((box) => box.scrollWidth > box.clientWidth);
+        if (await page.locator("main, .list").evaluateAll(tooWide)) faults.push(`${name} is too wide`);
+      });
+    }
+    // Several of these pages exist to show a rejected request.
+    faults.push(...page.faults.filter((fault) => !/status of (40[134]|507)/.test(fault)));
+    assert.deepEqual(faults, []);
     await page.close();
   });
 

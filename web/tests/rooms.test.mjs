@@ -345,7 +345,7 @@ test("a file can be left as a one-time link", async () => {
   assert.equal(await sender.getByText("Keep this page open").count(), 0);
   const guest = await open(link);
   const started = guest.waitForEvent("download");
-  await guest.getByRole("link", { name: "Note (2).txt" }).click();
+  await guest.getByRole("link", { name: "Download" }).click();
   assert.equal(await readFile(await (await started).path(), "utf8"), "hello");
   await until(() => Promise.all(["Note.txt", "Note (2).txt"].map(isThere)), [true, false]);
   assert.equal((await fetch(link)).ok, false);

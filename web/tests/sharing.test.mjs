@@ -5,6 +5,7 @@ import { readFile } from "node:fs/promises";
 import { after, afterEach, before, test } from "node:test";
 import { assertAccessible, assertNoFaults, closeWithEscape, logIn, startBrowser } from "./browser.mjs";
 import { until } from "./device.mjs";
+import { addAsGuest } from "./household.mjs";
 import { startServer } from "./server.mjs";
 
 let server, browser, anna;
@@ -59,8 +60,7 @@ test("a link can be created with one click, restricted and revoked", async () =>
   await guest.getByLabel("Password").fill(password);
   await guest.getByRole("button", { name: "Open" }).click();
   const file = { name: "mine.txt", mimeType: "text/plain", buffer: Buffer.from("hello") };
-  await guest.getByLabel("Add files").setInputFiles(file);
-  await guest.getByRole("button", { name: "Send" }).click();
+  await addAsGuest(guest, file);
   await guest.getByRole("link", { name: "mine.txt" }).waitFor();
 
   await page.keyboard.press("Escape");
@@ -74,7 +74,7 @@ test("a link can be created with one click, restricted and revoked", async () =>
   await dialog.getByText("The link no longer works.").waitFor();
   const gone = await guest.reload();
   assert.equal(gone.status(), 404);
-  guest.faults = guest.faults.filter((fault) => !/40[34]/.test(fault));
+  guest.faults = guest.faults.filter((fault) => !/40[134]/.test(fault));
   [page, guest].forEach(assertNoFaults);
 });
 
@@ -96,7 +96,7 @@ test("Send creates a link that works for one download, and keeps the file", asyn
   const link = await send(page, "contract.txt");
   const guest = await browser.open(link);
   const started = guest.waitForEvent("download");
-  await guest.getByRole("link", { name: "contract.txt" }).click();
+  await guest.getByRole("link", { name: "Download" }).click();
   assert.equal(await readFile(await (await started).path(), "utf8"), "signed");
   await until(async () => (await fetch(link)).ok, false);
   assert.equal(await (await server.send("GET", "/dav/home/contract.txt")).text(), "signed");
@@ -154,7 +154,7 @@ test("someone without an account joins a new project through an invitation link"
   const guest = await browser.open(await copied(page));
   await guest.getByRole("heading", { name: "anna invites you to Rowing club" }).waitFor();
   await assertAccessible(guest);
-  await guest.getByLabel("Choose a name").fill("fay");
+  await guest.getByLabel("Your name").fill("fay");
   await guest.getByLabel("Choose a password").fill("a long password");
   await guest.getByRole("button", { name: "Sign up and join" }).click();
   await guest.getByText("Welcome to Rowing club.").waitFor();

@@ -3,7 +3,7 @@
 //
 //     const page = await api.get("/api/projects/{project}/entries", { params: { project }, query: { path } });
 
-import { basePath } from "../router";
+import { basePath, isGuest } from "../router";
 import type { CommonOptions, Method, Params, Path, Query, Requester } from "./endpoints";
 import { checkConnection } from "./events";
 import { isCacheable, readCache, writeCache } from "./offline";
@@ -77,6 +77,12 @@ export function apiUrl<P extends Path<"get" | "put">>(
 const FILE_PATH = "/api/projects/{project}/files/{path}";
 type FileQuery = Query<"get", typeof FILE_PATH>;
 
+/** The counterparts of the members' endpoints for guests, whose `project` is the token of their link. */
+const GUEST_PATHS: Record<string, string> = {
+  [FILE_PATH]: "/s/{project}/{path}",
+  "/api/projects/{project}/entries": "/api/guest/{project}/entries",
+};
+
 /** Returns the URL of a file's content. */
 export function contentUrl(project: string, path: string, query?: FileQuery): string {
   return buildUrl(FILE_PATH, { params: { project, path }, query });
@@ -90,7 +96,8 @@ export async function fetchContent(project: string, path: string, query?: FileQu
 
 async function requestJson(method: string, path: string, request: Request): Promise<unknown> {
   const url = buildUrl(path, request);
-  if (method === "GET" && isCacheable(path)) return JSON.parse(await getWithCache(url, request));
+  if (method === "GET" && isCacheable(path) && !isGuest())
+    return JSON.parse(await getWithCache(url, request));
   const response = await send(method, url, request);
   const text = await response.text();
   const result = text ? JSON.parse(text) : undefined;
@@ -125,6 +132,7 @@ async function send(method: string, url: string, request: Request): Promise<Resp
     method,
     headers,
     signal: request.signal,
+    credentials: request.credentials,
     body: JSON.stringify(request.body),
   }).catch((error: Error) => {
     if (error.name === "AbortError") throw error;
@@ -145,6 +153,7 @@ async function send(method: string, url: string, request: Request): Promise<Resp
 }
 
 function buildUrl(template: string, { params, query = {} }: Request): string {
+  if (isGuest()) template = GUEST_PATHS[template] ?? template;
   const path = template.replace(/{(\w+)}/g, (_, name: string) => {
     const value = String(params![name]);
     // A file path is the only parameter that can span several URL segments.
@@ -156,7 +165,7 @@ function buildUrl(template: string, { params, query = {} }: Request): string {
 }
 
 /** In JSON, the API writes a byte that is not UTF-8 as U+FFFD and two hex digits. URLs carry the byte itself. */
-function encodeSegment(name: string): string {
+export function encodeSegment(name: string): string {
   return encodeURIComponent(name).replace(/%EF%BF%BD(?=[89A-F][\dA-F])/g, "%");
 }
 

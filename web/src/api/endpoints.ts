@@ -35,6 +35,7 @@ export type Result<M extends Method, P extends keyof paths, R = Responses<M, P>>
 export interface CommonOptions {
   headers?: Record<string, string>;
   signal?: AbortSignal;
+  credentials?: RequestCredentials;
   /** Throws on a 401 instead of prompting for a login. For requests that carry their own credentials. */
   skipLoginPrompt?: boolean;
 }

@@ -32,6 +32,8 @@ interface CommandContext {
   rename: (entry: Entry) => void;
   /** Shows the details of the active entry. Absent if the page has no details pane. */
   showDetails?: () => void;
+  /** Replaces the way that members download entries. */
+  download?: typeof download;
 }
 
 export type Commands = ReturnType<typeof createCommands>;
@@ -96,7 +98,7 @@ export function createCommands(context: CommandContext) {
       const projectFor = (item: Entry) => projectOf(item, project());
       for (const from of new Set(entries.map(projectFor))) {
         const group = entries.filter((item) => projectFor(item) === from);
-        attempt(() => download(from, group));
+        attempt(() => (context.download ?? download)(from, group));
       }
     },
   };

@@ -2,6 +2,7 @@
 // this only tracks the target, and `uploads/drop-zone.tsx` handles the drop.
 
 import { createSignal } from "solid-js";
+import { isGuest } from "../router";
 import type { Entry } from "../api/types";
 import { findProject } from "../layout/projects";
 import { attempt } from "../components/toasts";
@@ -76,7 +77,7 @@ function shouldCopy(event: DragEvent): boolean {
 }
 
 function ifWritable(folder: DropTarget | undefined): DropTarget | undefined {
-  return folder && findProject(folder.project)?.role !== "viewer" ? folder : undefined;
+  return folder && !isGuest() && findProject(folder.project)?.role !== "viewer" ? folder : undefined;
 }
 
 /** Resets the drag state whenever a drag ends, even if it was canceled. */

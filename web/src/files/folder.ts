@@ -19,6 +19,8 @@ export interface FolderParams {
   order: "asc" | "desc";
   /** The point in time to show. Absent for the present. */
   at?: string;
+  /** True for a link with a download limit, which thumbnails would use up. */
+  hidesThumbnails?: boolean;
 }
 
 /** Entries that someone else has just changed, by ID. */

@@ -1,7 +1,7 @@
 // Keyboard handling for a file list. `?` shows all shortcuts.
 
 import { createEffect, on, onCleanup } from "solid-js";
-import { navigate, folderUrl } from "../router";
+import { isGuest, navigate, folderUrl } from "../router";
 import type { Entry } from "../api/types";
 import { toggleDetails } from "../details/visibility";
 import { findProject } from "../layout/projects";
@@ -140,7 +140,7 @@ export function createListKeyboard({
   addEventListener("pointerdown", () => (setTypeahead(undefined), (isUsingKeyboard = false)), controller);
   onCleanup(() => controller.abort());
   createEffect(on(folder.total, keepFocus));
-  handleClipboard({ folder, selection, commands }, controller.signal);
+  if (!isGuest()) handleClipboard({ folder, selection, commands }, controller.signal);
   return onListKey;
 }
 

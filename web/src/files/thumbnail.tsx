@@ -43,7 +43,10 @@ export function Thumbnail(props: ThumbnailProps) {
   const source = createMemo(() => thumbnailUrl(props));
   createEffect(on(source, () => (setMissing(false), setLoaded(false))));
   return (
-    <Show when={hasThumbnail(props.entry) && !isMissing()} fallback={<Icon {...iconOf(props.entry)} />}>
+    <Show
+      when={hasThumbnail(props.entry) && !props.folder.hidesThumbnails && !isMissing()}
+      fallback={<Icon {...iconOf(props.entry)} />}
+    >
       <Show when={!isLoaded()}>
         <Icon {...iconOf(props.entry)} />
       </Show>

@@ -6,6 +6,7 @@ import type * as en from "./en";
 
 export type CoreTexts = typeof en.core;
 export type FeatureTexts = typeof en.features;
+export type GuestTexts = typeof en.guests;
 
 /** A two-letter ISO 639-1 code, which is also the name of the catalog file. */
 export type Language = string;

@@ -41,7 +41,7 @@ export function LoginDialog() {
   );
 }
 
-function LoginForm(props: { user?: string }) {
+export function LoginForm(props: { user?: string }) {
   const [needsCode, setNeedsCode] = createSignal(false);
   const [failure, setFailure] = createSignal<string>();
   const [isBusy, setBusy] = createSignal(false);

@@ -7,18 +7,18 @@ import { applyChanges } from "../files/changes";
 import { me } from "../session/session";
 import { uploadBundle } from "./bundle";
 import { createBatchStore } from "./interrupted";
-import { createUploadQueue, type UploadQueue } from "./queue";
+import { createUploadQueue, type UploadQueue, type UploadQueueDeps } from "./queue";
 import { withRetry } from "./retry";
 import { uploadOnce } from "./tus";
 
 let instance: UploadQueue | undefined;
 
-/** Returns the queue, and starts it on first use. */
-export function uploadQueue(): UploadQueue {
-  return (instance ??= start());
+/** Returns the queue, and starts it on first use. Only that call can replace dependencies. */
+export function uploadQueue(overrides?: Partial<UploadQueueDeps>): UploadQueue {
+  return (instance ??= start(overrides));
 }
 
-function start(): UploadQueue {
+function start(overrides?: Partial<UploadQueueDeps>): UploadQueue {
   const queue = createUploadQueue({
     lookup,
     upload: uploadOnce,
@@ -28,6 +28,7 @@ function start(): UploadQueue {
     store: createBatchStore(() => me()?.user),
     onUploaded: refresh,
     onError: showError,
+    ...overrides,
   });
   addEventListener("beforeunload", (event) => queue.isSending() && event.preventDefault());
   return queue;

@@ -1,7 +1,7 @@
 // Uploads a single file with tus, the resumable upload protocol.
 
 import type { DetailedError } from "tus-js-client";
-import { basePath } from "../router";
+import { basePath, isGuest } from "../router";
 import { Problem, csrfHeaders } from "../api/client";
 import { nameOf, parentOf } from "../files/paths";
 import { withRetry } from "./retry";
@@ -9,6 +9,8 @@ import { withRetry } from "./retry";
 /** Files of this size or larger are uploaded in parallel parts, and resume after an interruption. */
 const LARGE_FILE_BYTES = 16 * 1024 * 1024;
 const PARALLEL_PARTS = 3;
+/** The size of a guest's requests, which must pass a proxy that limits bodies to 10 MB. */
+const GUEST_REQUEST_BYTES = 8 * 1024 * 1024;
 
 export interface Upload {
   project: string;
@@ -44,6 +46,8 @@ export async function uploadOnce(upload: Upload, signal: AbortSignal, onProgress
   // The listener below would miss an abort that happened while the library was loading.
   signal.throwIfAborted();
   const isLarge = file.size >= LARGE_FILE_BYTES;
+  // A guest cannot look up files. After a lost response, only resuming avoids a duplicate.
+  const isResumable = isLarge || isGuest();
   await new Promise<void>((resolve, reject) => {
     const tus = new TusUpload(file, {
       // Partial uploads have no metadata, so the URL names the project.
@@ -55,8 +59,8 @@ export async function uploadOnce(upload: Upload, signal: AbortSignal, onProgress
         if_version: String(replaces),
       },
       parallelUploads: isLarge ? PARALLEL_PARTS : 1,
-      uploadDataDuringCreation: !isLarge,
-      storeFingerprintForResuming: isLarge,
+      uploadDataDuringCreation: !isResumable,
+      storeFingerprintForResuming: isResumable,
       removeFingerprintOnSuccess: true,
       fingerprint: async () => [project, path, file.size, file.lastModified].join("\n"),
       retryDelays: null,
@@ -65,13 +69,18 @@ export async function uploadOnce(upload: Upload, signal: AbortSignal, onProgress
       onProgress,
       onSuccess: () => resolve(),
       onError: (error) => reject(toProblem(error)),
+      ...(isGuest() && {
+        endpoint: `${location.origin}${basePath}/api/guest/${project}/tus`,
+        parallelUploads: 1,
+        chunkSize: GUEST_REQUEST_BYTES,
+      }),
     });
     signal.addEventListener("abort", () => {
       void tus.abort();
       reject(signal.reason);
     });
     void (async () => {
-      const [previous] = isLarge ? await tus.findPreviousUploads() : [];
+      const [previous] = isResumable ? await tus.findPreviousUploads() : [];
       if (previous) tus.resumeFromPreviousUpload(previous);
       if (!signal.aborted) tus.start();
     })();

@@ -46,7 +46,7 @@ export function Uploads() {
           </Show>
           <ul>
             <For each={interrupted()}>{(batch) => <Interrupted batch={batch} />}</For>
-            <RejectedFiles />
+            <RejectedFiles maxListed={MAX_LISTED_REJECTED} />
             <For each={prompts()}>
               {(prompt) => (
                 <li>
@@ -58,18 +58,7 @@ export function Uploads() {
                 </li>
               )}
             </For>
-            <Index each={progress().active.filter((file) => file.size >= MIN_LISTED_BYTES)}>
-              {(file) => (
-                <li>
-                  <Icon {...iconOf({ type: "file", mime_type: file().type })} />
-                  <span class="truncate">{nameOf(file().path)}</span>
-                  <small class="muted num">
-                    {texts().of(formatSize(file().sentBytes), formatSize(file().size))}
-                  </small>
-                  <progress value={file().sentBytes} max={file().size} aria-label={nameOf(file().path)} />
-                </li>
-              )}
-            </Index>
+            <ActiveFiles />
             <Show when={progress().identical > 0}>
               <li>
                 <Icon name="check" class="ok" />
@@ -88,7 +77,7 @@ export function Uploads() {
 }
 
 /** The overall progress. Screen readers announce only the completion. */
-function Summary(props: { onMinimize: () => void }) {
+export function Summary(props: { onMinimize?: () => void }) {
   const { isPaused, pause, progress, resume } = uploadQueue();
   const title = () =>
     progress().isDone ? texts().added(progress().added) : texts().adding(progress().files, progress().folder);
@@ -112,9 +101,11 @@ function Summary(props: { onMinimize: () => void }) {
             <Icon name={isPaused() ? "play" : "pause"} />
           </button>
         </Show>
-        <button class="btn icon" aria-label={texts().smaller} onClick={() => props.onMinimize()}>
-          <Icon name="down" />
-        </button>
+        <Show when={props.onMinimize}>
+          <button class="btn icon" aria-label={texts().smaller} onClick={() => props.onMinimize!()}>
+            <Icon name="down" />
+          </button>
+        </Show>
       </div>
       <progress value={progress().fraction} aria-label={title()} />
       <div class="row small muted">
@@ -128,11 +119,27 @@ function Summary(props: { onMinimize: () => void }) {
   );
 }
 
-function RejectedFiles() {
+export function ActiveFiles() {
+  const { progress } = uploadQueue();
+  return (
+    <Index each={progress().active.filter((file) => file.size >= MIN_LISTED_BYTES)}>
+      {(file) => (
+        <li>
+          <Icon {...iconOf({ type: "file", mime_type: file().type })} />
+          <span class="truncate">{nameOf(file().path)}</span>
+          <small class="muted num">{texts().of(formatSize(file().sentBytes), formatSize(file().size))}</small>
+          <progress value={file().sentBytes} max={file().size} aria-label={nameOf(file().path)} />
+        </li>
+      )}
+    </Index>
+  );
+}
+
+export function RejectedFiles(props: { maxListed: number }) {
   const { rejected, retryRejected, skipRejected } = uploadQueue();
   return (
     <>
-      <For each={rejected().slice(0, MAX_LISTED_REJECTED)}>
+      <For each={rejected().slice(0, props.maxListed)}>
         {({ path, error }) => (
           <li>
             <Icon name="warning" class="warn" />
@@ -146,7 +153,7 @@ function RejectedFiles() {
       <Show when={rejected().length > 0}>
         <li class="commands">
           <small class="muted grow">
-            {rejected().length > MAX_LISTED_REJECTED && texts().more(rejected().length - MAX_LISTED_REJECTED)}
+            {rejected().length > props.maxListed && texts().more(rejected().length - props.maxListed)}
           </small>
           <button class="btn" onClick={skipRejected}>
             {texts().leave}
@@ -160,7 +167,7 @@ function RejectedFiles() {
   );
 }
 
-function Interrupted(props: { batch: InterruptedBatch }) {
+export function Interrupted(props: { batch: InterruptedBatch }) {
   const resume = async () => {
     if (!(await uploadQueue().resumeInterrupted(props.batch))) showToast(texts().dropAgain);
   };

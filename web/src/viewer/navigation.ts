@@ -1,10 +1,10 @@
 // Finds the files before and after the open one, in the folder's sort order.
 
 import { createEffect, createMemo, createSignal, type Accessor } from "solid-js";
-import { api } from "../api/client";
+import { Problem, api } from "../api/client";
 import type { Entry } from "../api/types";
 import type { Folder } from "../files/folder";
-import { joinPath } from "../files/paths";
+import { joinPath, nameOf, parentOf } from "../files/paths";
 import { attempt } from "../components/toasts";
 import { viewerName } from "./open-file";
 
@@ -46,18 +46,16 @@ export function createFileNavigation(folder: Folder, name: Accessor<string>) {
   async function find(wanted: string) {
     const { project, path, sort, order, at } = folder.params();
     const [ownProject, ...names] = wanted.split("/");
-    const params = project
-      ? { project, path: joinPath(path, wanted) }
-      : { project: ownProject!, path: names.join("/") };
-    const entry = await api.get("/api/projects/{project}/files/{path}", {
-      params,
-      query: { meta: true, at },
-    });
+    const fullPath = project ? joinPath(path, wanted) : names.join("/");
+    const query = { path: parentOf(fullPath), order, at, from: nameOf(fullPath), limit: 1 };
+    const params = { project: project || ownProject! };
+    const {
+      items: [entry],
+      offset,
+    } = await api.get("/api/projects/{project}/entries", { params, query });
+    if (entry?.path !== fullPath) throw Problem.from(404, { code: "not-found" });
     setStandalone(project ? entry : { ...entry, project: ownProject });
-    if (sort !== "name") return;
-    const query = { path, sort, order, at, from: wanted, limit: 1 };
-    const { offset } = await api.get("/api/projects/{project}/entries", { params: { project }, query });
-    folder.setVisibleRange(offset, offset);
+    if (project && sort === "name") folder.setVisibleRange(offset, offset);
   }
 
   /** The loaded files around the open one. */

@@ -2,6 +2,7 @@
 
 import { For, Show, createEffect, on, onCleanup, onMount, untrack } from "solid-js";
 import { Portal } from "solid-js/web";
+import { isGuest } from "../router";
 import type { Entry } from "../api/types";
 import { Details } from "../details/details";
 import { isDetailsOpen, toggleDetails } from "../details/visibility";
@@ -120,7 +121,16 @@ export function Viewer(props: ViewerProps) {
             </Show>
           </p>
           <Show when={navigation.file()}>
-            {(file) => <FileButtons {...props} file={file()} onSelect={selectCurrent} onRemove={remove} />}
+            {(file) =>
+              isGuest() ? (
+                <button class="btn cta" onClick={() => (selectCurrent(), props.commands.download(file()))}>
+                  <Icon name="download" />
+                  {texts().download}
+                </button>
+              ) : (
+                <FileButtons {...props} file={file()} onSelect={selectCurrent} onRemove={remove} />
+              )
+            }
           </Show>
         </header>
         <div class="viewer-content">

@@ -1,0 +1,128 @@
+// Uploads through a share link, with the members' queue and a list of which files have arrived.
+
+import { For, Show, createSignal, untrack } from "solid-js";
+import { Problem } from "../api/client";
+import { checkConnection } from "../api/events";
+import { Icon } from "../components/icon";
+import { displayName } from "../files/paths";
+import { formatSize } from "../format";
+import { coreTexts } from "../i18n";
+import { choose, setShownFolder, shownFolder } from "../uploads/add";
+import { DropZone } from "../uploads/drop-zone";
+import { uploadQueue } from "../uploads/instance";
+import { createBatchStore } from "../uploads/interrupted";
+import { createRetry } from "../uploads/retry";
+import { uploadOnce } from "../uploads/tus";
+import { ActiveFiles, Interrupted, RejectedFiles, Summary } from "../uploads/uploads";
+import { CardPage, WidePage, describeLink, token, type GuestLink } from "./layout";
+import { guestTexts } from "./texts";
+
+const texts = () => guestTexts().uploads;
+
+/** Further files are only counted. */
+const MAX_LISTED_FILES = 1000;
+
+interface ArrivedFile {
+  file: File;
+  wasSentEarlier: boolean;
+}
+
+export const addFiles = () => choose(shownFolder()!, "files");
+
+/** The page of a link that only accepts uploads. */
+export function UploadPage(props: { link: GuestLink }) {
+  return (
+    <Show
+      when={props.link.accepts_uploads}
+      fallback={<CardPage title={texts().full} text={texts().newLink(props.link.by)} />}
+    >
+      <WidePage title={texts().title(displayName(props.link.name))} text={describeLink(props.link)}>
+        <div class="empty-state drop-area">
+          <Icon name="upload" />
+          <h2 class="desktop-only">{texts().drop}</h2>
+          <button class="btn cta" onClick={addFiles}>
+            {texts().add}
+          </button>
+          <p class="small muted">{texts().privacy}</p>
+        </div>
+        <GuestUploads link={props.link} />
+      </WidePage>
+    </Show>
+  );
+}
+
+/** Accepts dropped files, and shows the progress and the result of all uploads. */
+export function GuestUploads(props: { link: GuestLink }) {
+  const [arrived, setArrived] = createSignal<ArrivedFile[]>([]);
+  const link = untrack(() => props.link);
+  const { interrupted, progress, rejected } = startQueue(link, (file) => setArrived((all) => [file, ...all]));
+  setShownFolder({ project: token(), path: "", name: link.name });
+  const isBusy = () => progress().files > progress().done + rejected().length;
+  const hasResult = () => !isBusy() && arrived().length + rejected().length > 0;
+  return (
+    <>
+      <DropZone />
+      <Show when={isBusy() || hasResult() || interrupted().length > 0}>
+        <section class="panel" aria-label={coreTexts().uploads.panel.uploads}>
+          <h2 classList={{ "sr-only": !hasResult() }} aria-live="polite">
+            {hasResult()
+              ? texts().result(arrived().length, rejected().length)
+              : coreTexts().uploads.panel.uploads}
+          </h2>
+          <Show when={isBusy()}>
+            <Summary />
+          </Show>
+          <ul tabindex="0">
+            <For each={interrupted()}>{(batch) => <Interrupted batch={batch} />}</For>
+            <ActiveFiles />
+            <RejectedFiles maxListed={MAX_LISTED_FILES} />
+            <For each={arrived().slice(0, MAX_LISTED_FILES)}>
+              {({ file, wasSentEarlier }) => (
+                <li>
+                  <Icon name="check" class="ok" />
+                  <span class="truncate">{displayName(file.name)}</span>
+                  <small class="muted num">
+                    {formatSize(file.size)} · {wasSentEarlier ? texts().sentEarlier : texts().arrived}
+                  </small>
+                </li>
+              )}
+            </For>
+          </ul>
+        </section>
+      </Show>
+    </>
+  );
+}
+
+/** Guests can neither look up files nor create folders. The server gives each file a free name instead. */
+function startQueue(link: GuestLink, onArrived: (file: ArrivedFile) => void) {
+  return uploadQueue({
+    lookup: async (_, paths) => paths.map(() => null),
+    uploadBundle: async () => [],
+    createFolders: async () => {},
+    retry: createRetry(checkConnection),
+    store: createBatchStore(() => `link ${token()}`),
+    async upload(upload, signal, onProgress) {
+      // Remember what this tab has sent, so that adding the same files after a reload creates no duplicates.
+      const { project, path, file } = upload;
+      const key = ["sent", project, path, file.size, file.lastModified].join("\n");
+      const wasSentEarlier = sessionStorage.getItem(key) !== null;
+      try {
+        if (!wasSentEarlier) await uploadOnce(upload, signal, onProgress);
+      } catch (error) {
+        if (error instanceof Problem) error.message = explain(error, link.by);
+        throw error;
+      }
+      sessionStorage.setItem(key, "");
+      onArrived({ file, wasSentEarlier });
+    },
+  });
+}
+
+/** The members' error messages suggest steps that guests cannot take. */
+function explain({ code, message }: Problem, sender: string): string {
+  if (code === "quota-exceeded" || code === "no-space") return texts().noSpace(sender);
+  if (code === "too-large" || code === "link-full") return `${texts().overLimit} ${texts().newLink(sender)}`;
+  if (code === "link-expired") return `${guestTexts().link.gone}. ${texts().newLink(sender)}`;
+  return code === "invalid-credentials" ? texts().reload : message;
+}

@@ -1,0 +1,183 @@
+// Share links and invitations, as people without an account use them.
+
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { once } from "node:events";
+import { readFile, writeFile } from "node:fs/promises";
+import { createServer, request } from "node:http";
+import { join } from "node:path";
+import { after, afterEach, before, test } from "node:test";
+import { assertNoFaults, closeWithEscape, logIn, startBrowser } from "./browser.mjs";
+import { addAsGuest, seedDrive } from "./household.mjs";
+import { nameAt, startServer } from "./server.mjs";
+
+let server, browser, anna;
+before(async () => {
+  [server, browser] = await Promise.all([startServer(), startBrowser()]);
+  ({ anna } = await seedDrive(server, browser));
+  await server.send("PATCH", "/api/users/anna", { body: { display_name: "Anna Berg" } });
+});
+afterEach(() => browser.closePages());
+after(() => Promise.all([server?.stop(), browser?.close()]));
+
+async function create(collection, body) {
+  const created = await server.send("POST", `/api/projects/${collection}`, { by: anna, body });
+  return new URL((await created.json()).link, server.url).href;
+}
+const openLink = async (body, options) => browser.open(await create("home/shares", body), options);
+const button = (page, name) => page.getByRole("button", { name, exact: true });
+const link = (page, name) => page.getByRole("link", { name, exact: true });
+const read = async (path) => Buffer.from(await (await server.send("GET", `/dav/home/${path}`)).arrayBuffer());
+const file = (name, size) => ({ name, mimeType: "text/plain", buffer: Buffer.alloc(size) });
+
+async function namesIn(project, path) {
+  const listing = await server.send("GET", `/api/projects/${project}/entries?path=${path}`, { by: anna });
+  return (await listing.json()).items.map((item) => item.name);
+}
+
+async function download(page, locator) {
+  const [started] = await Promise.all([page.waitForEvent("download"), locator.click()]);
+  return readFile(await started.path());
+}
+
+test("a guest browses photos, and downloads one or several", async () => {
+  const page = await openLink({ path: "Renovation" });
+  await page.getByText("Anna Berg shares this with you").waitFor();
+  await link(page, "Site photos").click();
+  await page.getByRole("option").first().click();
+  await page.getByRole("dialog", { name: "IMG_2054.jpg" }).waitFor();
+  await button(page, "Next").click();
+  const viewer = page.getByRole("dialog", { name: "IMG_2053.jpg" });
+  assert.deepEqual(
+    await download(page, button(viewer, "Download")),
+    await read("Renovation/Site photos/IMG_2053.jpg"),
+  );
+  await closeWithEscape(page);
+
+  for (const key of ["h", "i", "s", "u", "n", "/", "Delete"]) await page.keyboard.press(key);
+  for (const name of ["IMG_2050.jpg", "IMG_2051.jpg"])
+    await page.getByRole("option", { name }).click({ modifiers: ["Control"] });
+  const zip = await download(page, button(page, "Download"));
+  assert.deepEqual([...new Set(zip.toString("latin1").match(/IMG_\d+/g))], ["IMG_2050", "IMG_2051"]);
+  await link(page, "Renovation").click();
+  await link(page, "Notes.md").click();
+  await page.getByRole("heading", { name: "Kitchen" }).waitFor();
+  assertNoFaults(page);
+});
+
+test("a guest's URL opens a file that is far down the list", async () => {
+  const add = (_, index) => ({ op: "add", path: `Many/${nameAt(index)}`, content: "eA==", parents: true });
+  await server.change(Array.from({ length: 150 }, add));
+  const page = await browser.open(`${await create("home/shares", { path: "Many" })}?open=${nameAt(140)}`);
+  await page.getByText("141 of 150").waitFor();
+  assertNoFaults(page);
+});
+
+test("a video behind a password plays, on a page in the browser's language", async () => {
+  const studio = await browser.open("about:blank");
+  const video = await studio.evaluate(async () => {
+    const canvas = document.createElement("canvas");
+    const context = canvas.getContext("2d");
+    const recorder = new MediaRecorder(canvas.captureStream());
+    const parts = [];
+    setInterval(() => context.fillRect(0, 0, 9, 9), 20);
+    recorder.addEventListener(
+      "dataavailable",
+      ({ data }) => data.size && parts.push(data) === 5 && recorder.stop(),
+    );
+    recorder.start(50);
+    await new Promise((resolve) => recorder.addEventListener("stop", resolve));
+    return [...new Uint8Array(await new Blob(parts).arrayBuffer())];
+  });
+  await server.put("tour.webm", Buffer.from(video));
+  const page = await openLink({ path: "tour.webm", password: "open sesame" }, { locale: "de-DE" });
+  await page.getByLabel("Passwort").fill("wrong");
+  await button(page, "Öffnen").click();
+  await page.getByText("Das Passwort ist falsch.").waitFor();
+  await page.getByLabel("Passwort").fill("open sesame");
+  await button(page, "Öffnen").click();
+  await page.waitForFunction(() => document.querySelector("video")?.videoWidth > 0);
+  assert.deepEqual([...(await download(page, link(page, "Herunterladen")))], video);
+});
+
+test("an upload passes a 10 MB limit, and survives a reload and a lost response", async () => {
+  await server.send("MKCOL", "/dav/home/Inbox");
+  const content = randomBytes(20e6);
+  const paths = ["note.txt", "wedding.bin"].map((name) => join(server.data, "..", name));
+  await Promise.all([writeFile(paths[0], "hello"), writeFile(paths[1], content)]);
+  const proxy = await startProxy();
+  const { pathname } = new URL(await create("home/shares", { path: "Inbox", kind: "upload" }));
+  const page = await browser.open(proxy.url + pathname);
+  await addAsGuest(page, paths);
+  await proxy.stalled;
+  await page.getByRole("progressbar", { name: "wedding.bin" }).waitFor();
+  await page.getByText("Arrived").waitFor();
+  await page.reload();
+  await addAsGuest(page, paths);
+  await page.getByText("2 files arrived").waitFor();
+  assert.deepEqual(proxy.offsets, [0, 8 << 20, 8 << 20, 16 << 20]);
+  assert.deepEqual(await namesIn("home", "Inbox"), ["note.txt", "wedding.bin"]);
+  assert.ok(content.equals(await read("Inbox/wedding.bin")));
+});
+
+/** Starts a proxy with a 10 MB limit. It stalls the second large request, and loses the fourth response. */
+async function startProxy() {
+  const offsets = [];
+  const proxy = createServer((incoming, outgoing) => {
+    const { method, headers, url } = incoming;
+    if (headers["content-length"] > 10e6) return outgoing.writeHead(413).end();
+    const count = headers["content-length"] > 1e6 && offsets.push(Number(headers["upload-offset"]));
+    if (count === 2) return proxy.emit("stalled", incoming.resume());
+    const respond = (response) =>
+      response.pipe(outgoing.writeHead(count === 4 ? 502 : response.statusCode, response.headers));
+    return incoming.pipe(request(server.url + url, { method, headers }, respond));
+  });
+  await once(proxy.unref().listen(0, "127.0.0.1"), "listening");
+  return { url: `http://127.0.0.1:${proxy.address().port}`, offsets, stalled: once(proxy, "stalled") };
+}
+
+test("a guest learns which files did not fit, and can try them again", async () => {
+  const setQuota = (quota) =>
+    server.send("PATCH", "/api/projects/Rowing club", { by: anna, body: { quota } });
+  await setQuota(1000);
+  const page = await browser.open(await create("Rowing club/shares", { path: "", kind: "upload" }));
+  await addAsGuest(page, [file("a.txt", 10), file("b.txt", 2000), file("c.txt", 0)]);
+  await page.getByText("2 files arrived, 1 did not").waitFor();
+  await page.getByRole("listitem").filter({ hasText: "b.txt" }).getByText("Let Anna Berg know.").waitFor();
+  assert.deepEqual(await namesIn("Rowing club", ""), ["a.txt", "c.txt"]);
+  await setQuota(9000);
+  await button(page, "Try again").click();
+  await page.getByText("3 files arrived").waitFor();
+});
+
+test("a browser without scripts gets the plain page", async () => {
+  const page = await openLink({ path: "Renovation/Plans", kind: "both" }, { javaScriptEnabled: false });
+  await page.getByLabel("Add files").setInputFiles(file("plain.txt", 1));
+  await button(page, "Send").click();
+  await page.getByRole("table").getByRole("link", { name: "plain.txt" }).waitFor();
+});
+
+test("an invitation suggests a login name, and keeps its fields after an error", async () => {
+  const page = await browser.open(await create("Our photos/invites", {}));
+  await page.context().addCookies([{ name: "larder", value: "A".repeat(43), url: server.url }]);
+  await page.getByRole("heading", { name: "Anna Berg invites you to Our photos" }).waitFor();
+  await page.getByLabel("Your name").fill("Oma Erna");
+  assert.equal(await page.getByLabel("Login name").inputValue(), "oma.erna");
+  await page.getByLabel("Choose a password").fill("a long password");
+  for (const [login, result] of [
+    ["Oma Erna", "no spaces"],
+    ["Ben", "is taken"],
+    ["erna", "Welcome to Our photos."],
+  ]) {
+    await page.getByLabel("Login name").fill(login);
+    await button(page, "Sign up and join").click();
+    await page.getByText(result).waitFor();
+  }
+
+  await page.goto(await create("Rowing club/invites", {}));
+  await button(page, "Use another account").click();
+  await button(page, "I already have an account").click();
+  await logIn(page, { user: "erna", password: "a long password" });
+  await button(page, "Join as Oma Erna").click();
+  await page.getByText("Welcome to Rowing club.").waitFor();
+});
