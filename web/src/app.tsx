@@ -1,6 +1,16 @@
 // The root component, which maps the route to a page.
 
-import { ErrorBoundary, Match, Show, Suspense, Switch, createEffect, lazy, onMount } from "solid-js";
+import {
+  ErrorBoundary,
+  Match,
+  Show,
+  Suspense,
+  Switch,
+  createEffect,
+  lazy,
+  onCleanup,
+  onMount,
+} from "solid-js";
 import type { Component } from "solid-js";
 import { Dynamic } from "solid-js/web";
 import { isGuest, route, navigate, folderUrl } from "./router";
@@ -22,6 +32,7 @@ import { loadPreferences } from "./settings/preferences";
 import { loadLinks } from "./sharing/links";
 import { loadStars } from "./starred/stars";
 import { withTexts } from "./i18n/load";
+import { onEvents } from "./api/events";
 
 const GuestPage = lazy(() => withTexts(import("./guests/guest-page")));
 const LinkLogIn = lazy(() => withTexts(import("./phone/link-login")));
@@ -35,6 +46,7 @@ const pages: Record<string, Component> = {
   links: lazy(() => withTexts(import("./sharing/links-page"))),
   phone: lazy(() => withTexts(import("./phone/phone-page"))),
   photos: lazy(() => withTexts(import("./photos/photos-page"))),
+  projects: lazy(() => withTexts(import("./people/project-page"))),
   recent: lazy(() => withTexts(import("./recent/recent-page"))),
   rooms: RoomsPage,
   search: lazy(() => withTexts(import("./search/search-page"))),
@@ -86,8 +98,10 @@ function Page() {
   onMount(() => attempt(async () => (projects().length || (await loadProjects()), showWelcome())));
   onMount(() => attempt(async () => void (await Promise.all([loadLinks(), loadStars(), loadPreferences()]))));
   onMount(() => attempt(recoverDrafts));
+  // The server requests a reload when someone shares a project with the user, or changes the user's role.
+  onCleanup(onEvents((events) => events ?? loadProjects().catch(() => {})));
   createEffect(() => {
-    const firstProject = projects()[0];
+    const firstProject = projects().find((project) => !project.private) ?? projects()[0];
     if (!isKnown() && firstProject) navigate(folderUrl(firstProject.name, ""), { replace: true });
   });
   const firstSegment = () => route().segments[0] ?? "";

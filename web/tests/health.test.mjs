@@ -70,10 +70,9 @@ test("a scrub finds damaged files, and the warning clears once they are uploaded
 
 test("the health page names large histories, and an owner can purge them and limit the history", async () => {
   const eve = await server.addUser("eve");
-  await server.send("POST", "/api/projects", { by: eve, body: { name: "Private" } });
   for (let version = 0; version < 3; version++) {
     await server.put("Disk.img", randomBytes(1_000_000));
-    await server.send("PUT", "/dav/Private/Secret.img", { by: eve, body: randomBytes(1_000_000) });
+    await server.send("PUT", "/dav/private/Secret.img", { by: eve, body: randomBytes(1_000_000) });
   }
   const page = await browser.open(`${server.url}/server/health`);
   await logIn(page, server.admin);
@@ -96,6 +95,7 @@ test("the health page names large histories, and an owner can purge them and lim
 
   await page.getByRole("button", { name: "More for Disk.img" }).click();
   await page.getByRole("menuitem", { name: "Share" }).click();
+  await page.getByRole("button", { name: "Manage" }).click();
   await page.getByRole("button", { name: "Settings for home" }).click();
   await page.getByLabel("Days of history").fill("90");
   await page.getByRole("switch", { name: "download from each other" }).click();
@@ -122,13 +122,12 @@ test("users see how much storage is available to them", async () => {
   await page.getByText("2 MB of 50 MB used").waitFor();
 
   // Without a user quota, the limit is the disk, or the combined quotas of the user's projects.
-  await server.send("POST", "/api/projects", { by: dan, body: { name: "Boats" } });
-  await server.send("PUT", "/dav/Boats/Film.mov", { by: dan, body: Buffer.alloc(2_000_000, "y") });
+  await server.send("PUT", "/dav/private/Film.mov", { by: dan, body: Buffer.alloc(2_000_000, "y") });
   const { used, total } = (await read("/api/me", dan)).storage;
   const { available } = await read("/api/server/status");
   assert.equal(used, (await read("/api/me", carla)).storage.used);
   assert.ok(total > available / 2 && total < available * 2, `${total} of ${available}`);
-  const { id } = await read("/api/projects/Boats", dan);
+  const { id } = await read("/api/projects/private", dan);
   await server.send("PATCH", `/api/projects/${id}`, { body: { quota: 9_000_000 } });
   assert.equal((await read("/api/me", dan)).storage.total, 9_000_000);
   assertNoFaults(page);

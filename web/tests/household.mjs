@@ -145,6 +145,15 @@ export const pages = {
   menu: { at: folder, act: command, shows: (page) => page.getByRole("menu") },
   move: { at: folder, act: (page) => command(page, "Move to"), shows: (page) => button(page, "Plans") },
   share: { at: folder, act: (page) => command(page, "Share"), shows: (page) => button(page, "Copy link") },
+  "share-folder": {
+    at: folder,
+    act: async (page) => {
+      await command(page, "Share");
+      await button(page, "Share this folder with a person").click();
+    },
+    shows: (page) => text(page, "become its own project"),
+  },
+  project: { at: "/projects/home", shows: (page) => button(page, "ben: Can edit") },
   send: {
     at: folder,
     act: async (page) => {

@@ -12,22 +12,23 @@ before(async () => {
 });
 after(() => Promise.all([browser?.close(), server?.stop()]));
 
-test("an admin chooses a password at the first login", async () => {
+test("an admin chooses a name and a password at the first login", async () => {
   const page = await browser.open(server.url);
   await assertAccessible(page);
   await logIn(page, server.admin);
-  await page.getByRole("heading", { name: "Choose your password" }).waitFor();
+  await page.getByRole("heading", { name: "Set up your account" }).waitFor();
   await assertAccessible(page);
-  await page.getByLabel("Current password").fill(server.admin.password);
+  await page.getByLabel("Your name").fill("Maria Berg");
   server.admin.password = "maple rivet harbour";
   await page.getByLabel("New password").fill(server.admin.password);
   await page.getByRole("button", { name: "Open my drive" }).click();
   await page.getByRole("heading", { name: "Nothing here yet" }).waitFor();
   assertNoFaults(page);
 
-  // The next login goes straight to the files.
+  // The next login goes straight to the files, even if a phone capitalizes the name.
   const other = await browser.open(server.url);
-  await logIn(other, server.admin);
+  await logIn(other, { ...server.admin, user: "Admin" });
+  await other.getByRole("button", { name: "Maria Berg" }).waitFor();
   await other.getByRole("heading", { name: "Nothing here yet" }).waitFor();
 });
 

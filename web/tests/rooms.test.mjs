@@ -328,10 +328,11 @@ test("a guest drops a folder, and a member downloads it", async () => {
 });
 
 test("a file can be left as a one-time link", async () => {
-  await server.put("Note.txt", "another one");
+  await server.send("PUT", "/dav/private/Note.txt", { by: anna, body: "another one" });
   const sender = await member();
   await offer(sender, note);
-  const isThere = (name) => server.send("HEAD", `/dav/home/${name}`).then(Boolean, () => false);
+  const isThere = (name) =>
+    server.send("HEAD", `/dav/private/${name}`, { by: anna }).then(Boolean, () => false);
   await routeFirst(sender, "**/shares", (route) =>
     route.fulfill({ status: 429, json: { detail: "too many" } }),
   );

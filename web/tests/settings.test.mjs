@@ -143,12 +143,13 @@ test("theme, language and shortcut settings follow a user to another browser", a
 test("an admin adds a user, who can log in until the admin disables them", async () => {
   const page = await browser.open(`${server.url}/server`);
   await logIn(page, server.admin);
-  // The first login asks for a password.
+  // The first login asks for a new password, and after a reload also for the current one.
+  await page.reload();
   await page.getByLabel("Current password").fill(server.admin.password);
   await page.getByLabel("New password").fill("the admin's password");
   await page.getByRole("button", { name: "Open my drive" }).click();
   await page.getByRole("region", { name: "People" }).getByRole("button", { name: "Add" }).click();
-  await page.getByLabel("Name", { exact: true }).fill("carla");
+  await page.getByLabel("Name", { exact: true }).fill("Carla");
   await page.getByLabel("Storage in GB").fill("5");
   await assertAccessible(page);
   await page.getByRole("dialog").getByRole("button", { name: "Add" }).click();
@@ -161,9 +162,10 @@ test("an admin adds a user, who can log in until the admin disables them", async
 
   await page.getByRole("button", { name: "Actions for carla" }).click();
   await page.getByRole("menuitem", { name: "Disable" }).click();
+  await page.getByRole("button", { name: "Disable" }).click();
   await page.getByText("Disabled", { exact: true }).waitFor();
   await page.reload();
-  await page.getByText("admin changed a user").first().waitFor();
+  await page.getByText("admin changed the account of Carla (carla)").first().waitFor();
   await assertAccessible(page);
   await assertLoggedOut(carla);
   assertNoFaults(page);

@@ -2,11 +2,12 @@
 
 import { For, Show, createSignal, onMount } from "solid-js";
 import { api } from "../api/client";
-import type { Project, Schemas } from "../api/types";
+import type { Project, Schemas, User } from "../api/types";
 import { formatExactTime, formatDateTime } from "../format";
 import { Card } from "../components/card";
 import { attempt } from "../components/toasts";
 import { featureTexts } from "../i18n";
+import { unambiguousName } from "../people/names";
 import { eventName } from "./events";
 
 type AuditEvent = Schemas["Event"];
@@ -15,7 +16,7 @@ const PAGE_SIZE = 50;
 
 const texts = () => featureTexts().admin.auditLog;
 
-export function AuditLogCard(props: { projects: Project[] }) {
+export function AuditLogCard(props: { projects: Project[]; people: User[] }) {
   const [events, setEvents] = createSignal<AuditEvent[]>([]);
   const [cursor, setCursor] = createSignal<string | null>(null);
   const load = () =>
@@ -28,7 +29,7 @@ export function AuditLogCard(props: { projects: Project[] }) {
   onMount(load);
   return (
     <Card title={texts().title}>
-      <For each={events()}>{(event) => <EventRow event={event} projects={props.projects} />}</For>
+      <For each={events()}>{(event) => <EventRow event={event} {...props} />}</For>
       <Show when={cursor()}>
         <li>
           <button class="link" onClick={load}>
@@ -40,18 +41,16 @@ export function AuditLogCard(props: { projects: Project[] }) {
   );
 }
 
-/** The log identifies devices, sessions and links by IDs, which mean nothing to a reader. */
-const OPAQUE_ID = /^[0-9a-f]{16}$/;
-
-function EventRow(props: { event: AuditEvent; projects: Project[] }) {
-  const subject = () => {
-    const { object, project } = props.event;
-    const projectName = props.projects.find((candidate) => candidate.id === (project ?? object))?.name;
-    return projectName ?? (OPAQUE_ID.test(object) ? undefined : object);
-  };
+function EventRow(props: { event: AuditEvent; projects: Project[]; people: User[] }) {
+  const projectName = (id?: string | null) => props.projects.find((project) => project.id === id)?.name;
+  const personName = (user: string) => texts().actors.get(user) ?? unambiguousName(props.people, user);
+  const subject = () => projectName(props.event.object) ?? personName(props.event.object);
   const details = () => {
-    const { outcome, reason, settings, address, others } = props.event;
+    const { event, project, outcome, reason, settings, address, others } = props.event;
     return [
+      // Events about accounts are filed under `home`, but are not about that project.
+      !event.startsWith("user-") && projectName(project),
+      event === "limits-changed" && subject(),
       outcome === "failure" && (reason ?? texts().failed),
       settings.join(", "),
       address && texts().from(address),
@@ -61,9 +60,9 @@ function EventRow(props: { event: AuditEvent; projects: Project[] }) {
   return (
     <li classList={{ warn: props.event.outcome === "failure" }}>
       <span class="grow">
-        <span class="strong">{props.event.actor}</span> {eventName(props.event.event)}
+        <span class="strong">{personName(props.event.actor)}</span> {eventName(props.event.event, subject())}
         <br />
-        <small class="muted">{[subject(), ...details()].filter(Boolean).join(" · ")}</small>
+        <small class="muted">{details().filter(Boolean).join(" · ")}</small>
       </span>
       <small class="muted num" title={formatExactTime(props.event.time)}>
         {formatDateTime(props.event.time)}

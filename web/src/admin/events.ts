@@ -4,8 +4,9 @@ import { featureTexts } from "../i18n";
 
 const texts = () => featureTexts().admin.events;
 
-/** Returns the description of an event, or its raw name if this app does not know it. */
-export function eventName(event: string): string {
-  const names: Record<string, string> = texts();
-  return names[event] ?? event;
+/** Returns the description of an event about `subject`, or its raw name if this app does not know it. */
+export function eventName(event: string, subject: string): string {
+  const names: Record<string, string | ((subject: string) => string)> = texts();
+  const name = names[event] ?? event;
+  return typeof name === "string" ? name : name(subject);
 }

@@ -9,6 +9,7 @@ import { Field } from "../components/field";
 import { Form } from "../components/form";
 import { showToast } from "../components/toasts";
 import { Select } from "../components/select";
+import { suggestLogin } from "../people/login-name";
 import { roleOptions } from "../people/roles";
 import { featureTexts } from "../i18n";
 
@@ -33,11 +34,13 @@ export async function changeUser(user: User, body: Schemas["UserChange"]) {
 export function NewUserDialog(props: DialogProps) {
   const [role, setRole] = createSignal<Role | "none">("editor");
   const [created, setCreated] = createSignal<Schemas["AddedUser"]>();
+  const [suggestedLogin, setSuggestedLogin] = createSignal("");
 
   async function add(field: (name: string) => string) {
     const chosen = role();
     const body = {
       name: field("name").trim(),
+      display_name: field("display_name"),
       quota: parseGigabytes(field("quota")),
       role: chosen === "none" ? null : chosen,
     };
@@ -59,7 +62,24 @@ export function NewUserDialog(props: DialogProps) {
   function fields(): JSX.Element {
     return (
       <>
-        <Field label={texts().name} name="name" required autofocus autocomplete="off" maxlength="64" />
+        <Field
+          label={texts().name}
+          name="display_name"
+          required
+          autofocus
+          autocomplete="off"
+          maxlength="64"
+          onInput={(event) => setSuggestedLogin(suggestLogin(event.currentTarget.value))}
+        />
+        <Field
+          label={texts().login}
+          name="name"
+          value={suggestedLogin()}
+          required
+          autocomplete="off"
+          autocapitalize="none"
+          maxlength="64"
+        />
         <Field label={texts().quota} name="quota" type="number" min="0" step="any" />
         <div class="row">
           <span class="grow">{texts().home}</span>
@@ -70,6 +90,7 @@ export function NewUserDialog(props: DialogProps) {
             onChange={setRole}
           />
         </div>
+        <small class="muted">{texts().privateNote}</small>
       </>
     );
   }

@@ -1,5 +1,4 @@
-import { For, Show, createResource } from "solid-js";
-import { api } from "../api/client";
+import { For, Show } from "solid-js";
 import type { Schemas, User } from "../api/types";
 import { formatSize } from "../format";
 import { Card } from "../components/card";
@@ -17,47 +16,45 @@ import {
   QuotaDialog,
   RemoveUserDialog,
 } from "./people-dialogs";
+import { confirm } from "../components/confirm";
 
 type Change = Schemas["UserChange"];
 
 const texts = () => featureTexts().admin.people;
 
-export function PeopleCard() {
-  const [people, { refetch }] = createResource(async () => {
-    return (await api.get("/api/users", { query: { limit: 1000 } })).items;
-  });
-  const reload = () => void refetch();
+export function PeopleCard(props: { people: User[]; onChanged: () => void }) {
   return (
     <Card
       title={texts().title}
       action={
         <button
           class="btn"
-          onClick={() => openDialog((close) => <NewUserDialog onClose={close} onChanged={reload} />)}
+          onClick={() => openDialog((close) => <NewUserDialog onClose={close} onChanged={props.onChanged} />)}
         >
           <Icon name="add" />
           {texts().add}
         </button>
       }
     >
-      <For each={people.latest}>{(user) => <PersonRow user={user} onChanged={reload} />}</For>
+      <For each={props.people}>{(user) => <PersonRow user={user} onChanged={props.onChanged} />}</For>
     </Card>
   );
 }
 
 function PersonRow(props: { user: User; onChanged: () => void }) {
   const details = () => {
-    const { used, quota, tokens } = props.user;
+    const { name, used, quota, tokens } = props.user;
     return [
+      name !== props.user.display_name && name,
       texts().used(formatSize(used), quota ? formatSize(quota) : undefined),
       tokens > 0 && texts().devices(tokens),
     ];
   };
   return (
     <li>
-      <Avatar user={props.user.name} />
+      <Avatar user={props.user.display_name} />
       <span class="grow">
-        <span class="strong">{props.user.name}</span>
+        <span class="strong">{props.user.display_name}</span>
         <br />
         <small class="muted">{details().filter(Boolean).join(" · ")}</small>
       </span>
@@ -81,11 +78,18 @@ function PersonRow(props: { user: User; onChanged: () => void }) {
 }
 
 function commandsFor(user: User, onChanged: () => void): Command[] {
-  const change = (body: Change) => () =>
-    attempt(async () => {
-      await changeUser(user, body);
-      onChanged();
-      showToast(texts().changed(user.name));
+  async function apply(body: Change) {
+    await changeUser(user, body);
+    onChanged();
+    showToast(texts().changed(user.name));
+  }
+  const change = (body: Change) => () => attempt(() => apply(body));
+  const ask = (action: "makeAdmin" | "makeUser" | "disable", body: Change) => () =>
+    confirm({
+      title: `${texts()[action]}?`,
+      text: texts().effects[action](user.display_name),
+      confirmLabel: texts()[action],
+      run: () => apply(body),
     });
   const open = (Dialog: typeof QuotaDialog) => () =>
     openDialog((close) => <Dialog user={user} onClose={close} onChanged={onChanged} />);
@@ -99,12 +103,12 @@ function commandsFor(user: User, onChanged: () => void): Command[] {
     {
       name: isAdmin ? texts().makeUser : texts().makeAdmin,
       icon: "people",
-      run: change({ server_role: isAdmin ? "user" : "admin" }),
+      run: isAdmin ? ask("makeUser", { server_role: "user" }) : ask("makeAdmin", { server_role: "admin" }),
     },
     {
       name: isDisabled ? texts().enable : texts().disable,
       icon: isDisabled ? "play" : "pause",
-      run: change({ disabled: !isDisabled }),
+      run: isDisabled ? change({ disabled: false }) : ask("disable", { disabled: true }),
     },
     { name: texts().remove, icon: "trash", isDangerous: true, run: open(RemoveUserDialog) },
   ];

@@ -60,13 +60,19 @@ function TabLink(props: { href: string; isCurrent: boolean; name: string }) {
 function PeopleAndProjects() {
   const [projects, { refetch }] = createResource(loadProjects);
   const allProjects = () => projects.latest ?? [];
+  const [people, { refetch: refetchPeople }] = createResource(() =>
+    api.get("/api/users", { query: { limit: 1000 } }),
+  );
+  const allPeople = () => people.latest?.items ?? [];
+  // Private projects are added and deleted together with their users.
+  const reload = () => void Promise.all([refetch(), refetchPeople()]);
   return (
     <div class="cols">
       <div class="stack">
-        <PeopleCard />
+        <PeopleCard people={allPeople()} onChanged={reload} />
         <ProjectsCard projects={allProjects()} onChanged={() => void refetch()} />
       </div>
-      <AuditLogCard projects={allProjects()} />
+      <AuditLogCard people={allPeople()} projects={allProjects()} />
     </div>
   );
 }

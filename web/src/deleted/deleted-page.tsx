@@ -13,6 +13,7 @@ import { me } from "../session/session";
 import { featureTexts } from "../i18n";
 import { loadDeletions } from "./deletions";
 import { GroupCard } from "./group-card";
+import { personName } from "../people/names";
 import "./deleted.css";
 
 const texts = () => featureTexts().deleted.page;
@@ -38,7 +39,7 @@ export default function DeletedPage() {
       ...new Set([...known, by(), ...users].filter((user) => user !== null && user !== "")),
     ] as string[];
   }, []);
-  const nameOf = (user: string) => (user === me()?.user ? texts().you : user);
+  const nameOf = (user: string) => (user === me()?.user ? texts().you : personName(user));
   /** The retention period, if all projects set the same one. */
   const retentionDays = () => {
     const all = new Set(projects().map((project) => project.history_days));

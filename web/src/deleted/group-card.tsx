@@ -12,6 +12,7 @@ import { attempt } from "../components/toasts";
 import { me } from "../session/session";
 import { language, featureTexts } from "../i18n";
 import { purge, restore, type Deletion, type Group } from "./deletions";
+import { initials, personName } from "../people/names";
 
 const texts = () => featureTexts().deleted.groupCard;
 
@@ -67,7 +68,7 @@ export function GroupCard(props: CardProps) {
       <header>
         <span
           class="avatar"
-          data-initials={(props.group[0].by.user ?? "?").slice(0, 2).toUpperCase()}
+          data-initials={initials(personName(props.group[0].by.user ?? "?"))}
           aria-hidden="true"
         />
         <span class="grow">
@@ -161,7 +162,9 @@ function title(group: Group): string {
   const { user, device } = group[0].by;
   const deviceText = device ? texts().on(device) : "";
   if (!user) return texts().deleted(countText);
-  return user === me()?.user && !device ? texts().you(countText) : texts().by(countText, user + deviceText);
+  return user === me()?.user && !device
+    ? texts().you(countText)
+    : texts().by(countText, personName(user) + deviceText);
 }
 
 /** Returns the name of the folder that contained an entry. */

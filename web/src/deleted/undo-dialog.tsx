@@ -15,6 +15,7 @@ import { Action, PathList, SkippedList, Summary, type Row } from "../history/res
 import { countChanges, openResult, revertLastUndo } from "../history/result";
 import { featureTexts } from "../i18n";
 import { distinct, startingPoints } from "./undo-choices";
+import { personName } from "../people/names";
 
 const texts = () => featureTexts().deleted.undo;
 
@@ -91,7 +92,7 @@ function FilterForm(props: { projects: Project[]; user: string; onPreview: (prev
   const [history, { refetch }] = createResource(project.value, (id) => loadMoments(id, ""));
   const moments = () => latestValue(history)?.moments ?? [];
   const user = createChoice(
-    () => distinct(moments().map(({ by }) => by.user)).map((name) => [name, name]),
+    () => distinct(moments().map(({ by }) => by.user)).map((name) => [name, personName(name)]),
     () => props.user,
   );
   const device = createChoice(() => {

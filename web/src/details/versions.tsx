@@ -12,6 +12,7 @@ import { Icon } from "../components/icon";
 import { attempt, showToast } from "../components/toasts";
 import { me } from "../session/session";
 import { featureTexts } from "../i18n";
+import { memberName, personName } from "../people/names";
 
 const texts = () => featureTexts().details.versions;
 
@@ -103,6 +104,9 @@ export function Versions(props: { folder: FolderParams; entry: Entry; canWrite: 
 
 /** Returns the user and device that created a version, if the history records them. */
 function author({ by }: Version): string {
-  const user = by?.user === me()?.user ? texts().you : by?.user;
+  if (by?.user === me()?.user) return [texts().you, by?.device].filter(Boolean).join(" · ");
+  // The server's own mount records a Unix account, which means nothing to other people.
+  if (by?.user && by.device === "server" && !memberName(by.user)) return texts().onServer;
+  const user = by?.user && personName(by.user);
   return [user, by?.device].filter(Boolean).join(" · ");
 }

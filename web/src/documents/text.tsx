@@ -22,6 +22,7 @@ import { openFile } from "../viewer/open-file";
 import { featureTexts } from "../i18n";
 import { createDraft, hashOf } from "./draft";
 import { decodeText, type PlainText } from "./plain-text";
+import { personName } from "../people/names";
 import "./text.css";
 
 const Markdown = lazy(() => import("./markdown"));
@@ -82,7 +83,7 @@ export default function Text(props: TextProps) {
   function status() {
     const [state, lockedBy] = [draft.state(), props.file.locked_by];
     const editor = draft.lockHolder() ?? (!state && lockedBy !== me()?.user ? lockedBy : null);
-    if (editor !== null) return texts().editing(editor!);
+    if (editor !== null) return texts().editing(personName(editor!));
     if (state) return texts()[state];
     return (
       props.canWrite && isSource() && (canEdit() ? !isMarkdown && size > 0 && texts().hint : texts().readOnly)

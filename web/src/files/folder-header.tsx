@@ -12,6 +12,9 @@ import type { Folder } from "./folder";
 import { displayName } from "./paths";
 import type { Selection } from "./selection";
 import { createTotalSize } from "./total-size";
+import { personName } from "../people/names";
+import { findProject } from "../layout/projects";
+import { pageUrl } from "../router";
 
 const texts = () => coreTexts().files.folderHeader;
 
@@ -94,11 +97,19 @@ export function FolderHeader(props: FolderHeaderProps) {
       <p class="small muted row wrap">
         <Show when={props.folder.total() !== undefined}>{texts().items(props.folder.total()!)}</Show>
         <Show when={bytes()}>{(bytes) => <>{` · ${formatSize(bytes())}`}</>}</Show>
+        <Show when={!props.folder.params().path && findProject(props.project)}>
+          {(project) => (
+            <a class="link row" href={pageUrl("projects", project().id)}>
+              <Icon name={project().private ? "lock" : "people"} small />
+              {texts().members(project().members)}
+            </a>
+          )}
+        </Show>
         <Show when={latestChange()}>
           {(change) => (
             <span class="tag now">
               <Icon name="ring" small />
-              {texts().changed(change().who!, displayName(change().name))}
+              {texts().changed(personName(change().who!), displayName(change().name))}
             </span>
           )}
         </Show>

@@ -15,6 +15,7 @@ import { escapeControlChars, projectOf, splitEnding, stemLength, displayName } f
 import type { Selection } from "./selection";
 import { Thumbnail } from "./thumbnail";
 import { LocationCell, hostDeviceText } from "./location-cell";
+import { personName } from "../people/names";
 
 const texts = () => coreTexts().files.row;
 
@@ -200,10 +201,10 @@ function Name(props: { list: RowList; index: number; entry: Entry }) {
 /** Describes what another user is doing with an entry right now. */
 function activityText(folder: Folder, entry: Entry): string | undefined {
   const user = me()?.user;
-  if (entry.locked_by && entry.locked_by !== user) return texts().editing(entry.locked_by);
+  if (entry.locked_by && entry.locked_by !== user) return texts().editing(personName(entry.locked_by));
   const change = folder.recentChanges().get(entry.id);
   if (!change) return undefined;
-  return change.who ? texts().changed(change.who) : texts().changedNow;
+  return change.who ? texts().changed(personName(change.who)) : texts().changedNow;
 }
 
 export function RenameInput(props: { name: string; onDone: (name: string | undefined) => void }) {

@@ -11,7 +11,7 @@ import { attempt } from "../components/toasts";
 import { LoginForm } from "../session/login";
 import { logOut, me } from "../session/session";
 import { CardPage, token } from "./layout";
-import { suggestLogin } from "./login-name";
+import { suggestLogin } from "../people/login-name";
 import { guestTexts } from "./texts";
 
 const texts = () => guestTexts().invitation;

@@ -7,6 +7,7 @@ import { formatDate, formatLongDateTime, formatDateTime } from "../format";
 import { Icon } from "../components/icon";
 import { featureTexts } from "../i18n";
 import { momentIndex } from "./moments";
+import { personName } from "../people/names";
 
 const texts = () => featureTexts().history.timeline;
 
@@ -51,7 +52,7 @@ export function Timeline(props: TimelineProps) {
   const width = () => Math.min(1, Math.max(0.3, (0.7 * (RIGHT - LEFT) * DAY_MS) / span()));
   const highest = () => Math.max(...bars().map(({ changes }) => changes));
   const height = (changes: number) => 3 + (BASELINE - 5) * Math.sqrt(changes / highest());
-  const who = () => next()?.by.user && texts().by(next()!.by.user!);
+  const who = () => next()?.by.user && texts().by(personName(next()!.by.user!));
 
   function onClick(event: MouseEvent) {
     const box = (event.currentTarget as Element).getBoundingClientRect();

@@ -68,6 +68,7 @@ export const core: CoreTexts = {
       newFolder: "Neuer Ordner",
     },
     folderHeader: {
+      members: (n) => `${n === 1 ? "Nur du" : `${n} Mitglieder`} · Verwalten`,
       add: "Hinzufügen",
       gallery: "Bilderwand",
       more: "Befehle für diesen Ordner",
@@ -215,8 +216,9 @@ export const core: CoreTexts = {
   session: {
     welcome: { welcome: (project) => `Willkommen in ${project}. Hier sind die Dateien.` },
     firstPassword: {
-      title: "Wähle dein Passwort",
-      why: "Das erste hat der Server gemacht. Wähle eines, das du dir merkst: Drei oder vier Wörter sind gut.",
+      name: "Dein Name, wie andere ihn sehen",
+      title: "Richte dein Konto ein",
+      why: "Dein erstes Passwort hat der Server erzeugt. Wähle eines, das du dir merkst: Drei oder vier Wörter sind gut.",
       now: "Das jetzige Passwort",
       next: "Neues Passwort",
       enough: "Stark genug",
@@ -298,14 +300,14 @@ export const features: FeatureTexts = {
   admin: {
     chart: { ago: "vor 24 Stunden", now: "jetzt", max: (most) => `bis zu ${most}` },
     events: {
-      "user-added": "hat jemanden hinzugefügt",
-      "user-removed": "hat jemanden entfernt",
-      "user-changed": "hat jemanden geändert",
+      "user-added": (user) => `hat ${user} hinzugefügt`,
+      "user-removed": (user) => `hat ${user} entfernt`,
+      "user-changed": (user) => `hat das Konto von ${user} geändert`,
       "settings-changed": "hat den Server mit anderen Einstellungen gestartet",
-      "password-changed": "hat ein Passwort geändert",
+      "password-changed": (user) => `hat das Passwort von ${user} geändert`,
       "logged-in": "hat sich angemeldet",
       "logged-out": "hat sich abgemeldet",
-      "log-in-failed": "konnte sich nicht anmelden",
+      "log-in-failed": (user) => `konnte sich nicht als ${user} anmelden`,
       "password-used": "hat ein Passwort in einem Programm benutzt",
       "sessions-ended": "hat sich überall abgemeldet",
       "identity-linked": "hat eine Anmeldung beim Anbieter verknüpft",
@@ -315,26 +317,27 @@ export const features: FeatureTexts = {
       "passkey-added": "hat einen Passkey hinzugefügt",
       "passkey-renamed": "hat einen Passkey umbenannt",
       "passkey-removed": "hat einen Passkey entfernt",
-      "passkeys-ended": "hat alle Passkeys entfernt",
+      "passkeys-ended": (user) => `hat alle Passkeys von ${user} entfernt`,
       "passkey-required": "braucht zum Passwort einen Passkey",
       "passkey-optional": "braucht zum Passwort keinen Passkey mehr",
       "second-factor-added": "hat Anmeldungen mit Code eingeschaltet",
-      "second-factor-removed": "hat Anmeldungen mit Code ausgeschaltet",
+      "second-factor-removed": (user) => `hat Anmeldungen mit Code für ${user} ausgeschaltet`,
       "token-made": "hat ein Gerät oder App-Passwort hinzugefügt",
       "token-renewed": "hat ein Gerät neu angemeldet",
       "token-renamed": "hat ein Gerät oder App-Passwort umbenannt",
       "token-removed": "hat ein Gerät oder App-Passwort entfernt",
-      "tokens-ended": "hat alle Geräte und App-Passwörter entfernt",
+      "tokens-ended": (user) => `hat alle Geräte und App-Passwörter von ${user} entfernt`,
       "limits-changed": "hat die Geschwindigkeit geändert",
       "project-added": "hat ein Projekt angelegt",
+      "project-split": (project) => `hat einen Ordner zum Projekt ${project} gemacht`,
       "project-changed": "hat ein Projekt geändert",
       "project-deleted": "hat ein Projekt gelöscht",
       "project-restored": "hat ein Projekt wiederhergestellt",
       "project-purged": "hat ein Projekt endgültig gelöscht",
       "history-purged": "hat Dateien oder Versionen endgültig gelöscht",
-      "project-transferred": "hat ein Projekt übernommen",
-      "member-set": "hat ein Mitglied geändert",
-      "member-removed": "hat ein Mitglied entfernt",
+      "project-transferred": (user) => `hat ein Projekt an ${user} übertragen`,
+      "member-set": (user) => `hat ${user} eine Rolle in einem Projekt gegeben`,
+      "member-removed": (user) => `hat ${user} aus einem Projekt entfernt`,
       "member-joined": "ist einem Projekt beigetreten",
       "invite-made": "hat eine Einladung gemacht",
       "invite-removed": "hat eine Einladung entfernt",
@@ -385,6 +388,11 @@ export const features: FeatureTexts = {
       versions: (n) => (n === 1 ? "1 frühere Version" : `${formatNumber(n)} frühere Versionen`),
     },
     auditLog: {
+      actors: new Map([
+        ["(operator)", "Ein Befehl auf dem Server"],
+        ["(server)", "Der Server"],
+        ["(stranger)", "Jemand"],
+      ]),
       title: "Wer was geändert hat",
       more: "Frühere",
       failed: "abgelehnt",
@@ -392,6 +400,8 @@ export const features: FeatureTexts = {
       others: (n) => `und ${n} weitere`,
     },
     peopleDialogs: {
+      login: "Benutzername",
+      privateNote: "Die Person bekommt außerdem ein privates Projekt für eigene Dateien.",
       add: "Jemanden hinzufügen",
       name: "Name",
       quota: "Platz in GB, leer ohne Grenze",
@@ -408,7 +418,8 @@ export const features: FeatureTexts = {
       create: "Passwort machen",
       devices: "Auch alle Geräte und App-Passwörter entfernen",
       remove: (user) => `${user} entfernen?`,
-      removeNote: "Jeder Zugang endet sofort. Dateien in Projekten anderer Besitzer bleiben.",
+      removeNote:
+        "Jeder Zugang endet sofort. Das private Projekt wird gelöscht, und du kannst es 30 Tage lang wiederherstellen. Dateien in anderen Projekten bleiben.",
       confirmRemove: "Entfernen",
       removed: (user) => `${user} entfernt`,
     },
@@ -421,6 +432,12 @@ export const features: FeatureTexts = {
       used: (used, quota) => (quota ? `${used} von ${quota}` : used),
       devices: (n) => (n === 1 ? "1 Gerät oder App-Passwort" : `${n} Geräte und App-Passwörter`),
       more: (user) => `Befehle für ${user}`,
+      effects: {
+        makeAdmin: (user) => `${user} kann dann alle Personen verwalten und jedem Projekt beitreten.`,
+        makeUser: (user) => `${user} kann diesen Server dann nicht mehr verwalten.`,
+        disable: (user) =>
+          `${user} kann sich dann nicht mehr anmelden. Geräte und Links dieser Person funktionieren nicht mehr.`,
+      },
       makeAdmin: "Zum Admin machen",
       makeUser: "Nicht mehr Admin",
       quota: "Platz",
@@ -614,6 +631,7 @@ export const features: FeatureTexts = {
       changed: (time) => `Geändert: ${time}`,
     },
     versions: {
+      onServer: "Auf dem Server",
       versions: "Versionen",
       now: "Jetzt",
       you: "Du",
@@ -883,6 +901,24 @@ export const features: FeatureTexts = {
 
   people: {
     inviteDialog: {
+      folderTitle: (folder) => `„${folder}“ mit einer Person teilen`,
+      becomesProject: (project) =>
+        `Dieser Ordner wird aus „${project}“ herausgelöst und zu einem eigenen Projekt. Wen du hinzufügst, sieht nur diesen Ordner.`,
+      keepsAccess: "Wer jetzt Zugriff hat, behält ihn. Links und Sterne funktionieren weiter.",
+      devices: (project) =>
+        `Der Ordner verschwindet von Geräten und Apps, die nur „${project}“ nutzen. Füge dort das neue Projekt hinzu.`,
+      history: (project) => `Frühere Versionen bleiben in „${project}“, bei den gelöschten Dateien.`,
+      everything: (project) => `Wen du hinzufügst, sieht alles in „${project}“.`,
+      share: "Teilen",
+      moving: "Der Ordner wird zum Projekt …",
+      busy: "Jemand ändert diesen Ordner gerade. Versuche es danach noch einmal.",
+      published:
+        "Dieser Ordner enthält Dateien, die ein Gerät bereitstellt, und kann nicht umziehen. Teile stattdessen einen Link.",
+      adminsOnly: "Dieses Projekt hat eine Speichergrenze. Bitte einen Admin, den Ordner zu teilen.",
+      unknown: (user) =>
+        `Niemand hat den Benutzernamen „${user}“. Wähle einen Vorschlag oder schicke einen Einladungslink.`,
+      hasAccess: (user) => `${user} hat schon Zugriff.`,
+      needsLink: (user) => `${user} lässt sich nicht direkt hinzufügen. Schicke einen Einladungslink.`,
       title: (project) => `Jemanden zu ${project} einladen`,
       role: "Die Person",
       name: "Name des Benutzers",
@@ -894,11 +930,62 @@ export const features: FeatureTexts = {
       made: "Schicke diesen Link der Person, die du einlädst:",
     },
     members: {
-      title: "In diesem Projekt",
+      title: (project) => `Zugriff über „${project}“`,
       you: "Du",
-      role: (user) => `Was ${user} darf`,
-      remove: "Entfernen",
+      manage: "Verwalten",
       invite: (project) => `Jemanden zu ${project} einladen`,
+      shareFolder: "Diesen Ordner mit einer Person teilen",
+      ownersOnly: (project) =>
+        `Nur Besitzer von „${project}“ können Personen hinzufügen. Du kannst einen Link teilen.`,
+      foldersOnly:
+        "Um mit weiteren Personen an dieser Datei zu arbeiten, teile einen Ordner, der sie enthält.",
+      private: "Dieses Projekt ist nur für dich. Du kannst seine Ordner einzeln teilen.",
+    },
+    projectPage: {
+      missing: "Dieses Projekt wurde gelöscht, oder du bist kein Mitglied",
+      files: "Dateien zeigen",
+      members: "Mitglieder",
+      membersNote: "Mitglieder sehen jede Datei in diesem Projekt.",
+      invite: "Einladen",
+      roleTitle: "Zugriff ändern?",
+      roleText: {
+        owner: (user, project) =>
+          `${user} kann dann Mitglieder von „${project}“ hinzufügen und entfernen und Dateien endgültig löschen.`,
+        editor: (user, project) =>
+          `${user} kann dann jede Datei in „${project}“ ändern, löschen und teilen, aber keine Mitglieder verwalten.`,
+        viewer: (user, project) =>
+          `${user} kann die Dateien in „${project}“ dann nur noch ansehen und herunterladen. Links dieser Person funktionieren nicht mehr, und ihre Sterne werden entfernt.`,
+      },
+      roleConfirm: "Zugriff ändern",
+      roleChanged: (user) => `Zugriff für ${user} geändert`,
+      remove: "Entfernen",
+      removeTitle: (user) => `${user} entfernen?`,
+      removeText: (user, project) =>
+        `${user} verliert den Zugriff auf alles in „${project}“. Links dieser Person werden widerrufen, ihre Dateien bleiben.`,
+      removed: (user) => `${user} entfernt`,
+      project: "Projekt",
+      homeNote: "„home“ gehört zum Server und lässt sich weder umbenennen noch löschen.",
+      rename: "Umbenennen",
+      renameTitle: "Projekt umbenennen",
+      renameNote:
+        "Andere bisherige Mitglieder behalten den alten Namen, damit ihre abgeglichenen Ordner nicht umziehen.",
+      settings: "Verlauf und Geräte",
+      change: "Einstellungen",
+      leave: "Verlassen",
+      leaveRow: "Dieses Projekt verlassen",
+      leaveTitle: (project) => `„${project}“ verlassen?`,
+      leaveText:
+        "Du verlierst den Zugriff auf die Dateien, und deine Links werden widerrufen. Ein Besitzer kann dich wieder hinzufügen.",
+      delete: "Löschen",
+      deleteRow: "Dieses Projekt löschen",
+      deleteTitle: (project) => `„${project}“ löschen?`,
+      deleteText:
+        "Alle Mitglieder verlieren die Dateien, und Links funktionieren nicht mehr. Ein Admin kann das Projekt 30 Tage lang wiederherstellen.",
+      deleted: (project) => `„${project}“ gelöscht`,
+    },
+    renameDialog: {
+      name: "Name",
+      save: "Speichern",
     },
     newProject: {
       title: "Neues Projekt",
@@ -1184,6 +1271,9 @@ export const features: FeatureTexts = {
     page: {
       title: "Einstellungen",
       account: (user) => `Konto von ${user}`,
+      name: "Dein Name",
+      changeName: "Deinen Namen ändern",
+      nameNote: (user) => `Andere sehen diesen Namen. Du meldest dich weiterhin als ${user} an.`,
       accountNote: "Wie du dich anmeldest",
       page: "Diese App",
       theme: "Aussehen",

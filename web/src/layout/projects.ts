@@ -10,8 +10,11 @@ export { projects };
 /** Loads the projects. Call this again after adding, renaming or removing one. */
 export async function loadProjects() {
   const page = await api.get("/api/projects", { query: { limit: 1000 } });
+  // Keep the objects of unchanged projects, so that their components keep their state.
+  const known = new Map(projects().map((project) => [JSON.stringify(project), project]));
   // Admins can list other people's projects, but cannot open their files.
-  setProjects(page.items.filter((project) => project.role));
+  const own = page.items.filter((project) => project.role);
+  setProjects(own.map((project) => known.get(JSON.stringify(project)) ?? project));
 }
 
 /** Finds a project by name or ID. */

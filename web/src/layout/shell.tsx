@@ -18,6 +18,7 @@ import { showShortcuts } from "./global-shortcuts";
 import { projects } from "./projects";
 import { StorageMeter } from "./storage-meter";
 import { TabBar } from "./tab-bar";
+import { initials } from "../people/names";
 
 const Uploads = lazy(async () => ({ default: (await import("../uploads/uploads")).Uploads }));
 
@@ -55,7 +56,9 @@ export function Shell(props: { children: JSX.Element }) {
             <Icon name="add" small />
           </button>
         </h3>
-        <For each={projects()}>{(project) => <ProjectLink id={project.id} name={project.name} />}</For>
+        <For each={projects()}>
+          {(project) => <ProjectLink id={project.id} name={project.name} isPrivate={project.private} />}
+        </For>
         <h3>{texts().personal}</h3>
         <PageLink page="devices" icon="laptop" name={texts().devices} />
         <PageLink page="settings" icon="settings" name={texts().settings} />
@@ -106,9 +109,9 @@ function PageLink(props: { page: string; icon: IconName; name: string }) {
   );
 }
 
-function ProjectLink(props: { id: string; name: string }) {
+function ProjectLink(props: { id: string; name: string; isPrivate?: boolean }) {
   const isCurrent = () =>
-    route().segments[0] === "p" && [props.id, props.name].includes(route().segments[1]!);
+    ["p", "projects"].includes(route().segments[0]!) && [props.id, props.name].includes(route().segments[1]!);
   return (
     <a
       class="nav"
@@ -117,14 +120,16 @@ function ProjectLink(props: { id: string; name: string }) {
       href={folderUrl(props.name, "")}
       {...dropHandlers(() => ({ key: props.id, project: props.id, path: "", name: props.name }))}
     >
-      <Icon name="folder" class="kind-folder" />
+      <Show when={props.isPrivate} fallback={<Icon name="folder" class="kind-folder" />}>
+        <Icon name="lock" />
+      </Show>
       <span class="grow truncate">{props.name}</span>
     </a>
   );
 }
 
 function AccountButton() {
-  const user = () => me()!.user;
+  const user = () => me()!.display_name;
   const commands = () => [
     { name: texts().settings, icon: "settings" as const, run: () => navigate(pageUrl("settings")) },
     { name: texts().phone, icon: "phone" as const, run: () => navigate(pageUrl("phone")) },
@@ -134,7 +139,7 @@ function AccountButton() {
   return (
     <button
       class="avatar"
-      data-initials={user().slice(0, 2).toUpperCase()}
+      data-initials={initials(user())}
       aria-label={texts().account(user())}
       onClick={(event) => openMenu(event, texts().account(user()), commands())}
     />

@@ -1,10 +1,11 @@
+import { initials } from "./names";
 import "../components/card.css";
 
 /** A user's initials, shown next to their name. */
 export function Avatar(props: { user: string }) {
   return (
     <span class="avatar compact" aria-hidden="true">
-      {props.user.slice(0, 2).toUpperCase()}
+      {initials(props.user)}
     </span>
   );
 }

@@ -1,10 +1,12 @@
-// Invites people to a project: existing users by name, and everyone else with a link.
+// Invites people to a project: existing users by name, and everyone else with a link. To share a single
+// folder, the dialog first turns it into a project.
 
 import { For, Show, createResource, createSignal } from "solid-js";
-import { api } from "../api/client";
+import { folderUrl, navigate } from "../router";
+import { api, type Problem } from "../api/client";
 import type { Project, Role } from "../api/types";
 import { copyToClipboard } from "../components/clipboard";
-import { Dialog } from "../components/dialog";
+import { Dialog, openDialog } from "../components/dialog";
 import { Field } from "../components/field";
 import { Icon } from "../components/icon";
 import { Select } from "../components/select";
@@ -12,49 +14,119 @@ import { featureTexts } from "../i18n";
 import { absoluteUrl } from "../sharing/address";
 import { AddressWarning } from "../sharing/address-warning";
 import { roleOptions } from "./roles";
+import { nameOf } from "../files/paths";
+import { loadProjects } from "../layout/projects";
+import { loadLinks } from "../sharing/links";
+import { loadStars } from "../starred/stars";
+import { loadMembers } from "./names";
 
 const texts = () => featureTexts().people.inviteDialog;
 
-export function InviteDialog(props: { project: Project; onClose: () => void }) {
+/** Opens the dialog for the folder at `path`, or for the whole project if the path is empty. */
+export function openInviteDialog(project: Project, path = "") {
+  openDialog((close) => <InviteDialog project={project} path={path} onClose={close} />);
+}
+
+async function findPeople(q: string) {
+  return q ? (await api.get("/api/people", { query: { q } })).items : [];
+}
+
+function InviteDialog(props: { project: Project; path: string; onClose: () => void }) {
+  /** The project that the folder has become. */
+  const [newProject, setNewProject] = createSignal<Project>();
+  const project = () => newProject() ?? props.project;
+  const isFolder = () => props.path !== "" && !newProject();
+  const [isBusy, setBusy] = createSignal(false);
   const [role, setRole] = createSignal<Role>("editor");
   const [username, setUsername] = createSignal("");
   const [status, setStatus] = createSignal<{ text: string; link?: string; isProblem?: boolean }>();
-  const [suggestions] = createResource(username, async (q) => {
-    if (!q) return [];
-    return (await api.get("/api/people", { query: { q } })).items;
-  });
+  const [suggestions] = createResource(username, findPeople);
 
   async function runWithStatus(change: () => Promise<{ text: string; link?: string }>) {
+    setBusy(true);
     try {
       setStatus(await change());
     } catch (error) {
       setStatus({ text: (error as Error).message, isProblem: true });
     }
+    setBusy(false);
+  }
+
+  /** Returns the ID of the project to invite people to, which the first call creates from the folder. */
+  async function ensureProject(): Promise<string> {
+    if (!isFolder()) return project().id;
+    setStatus({ text: texts().moving });
+    const request = { params: { project: props.project.id }, body: { path: props.path } };
+    const hasQuota = props.project.quota != null;
+    const created = await api.post("/api/projects/{project}/split", request).catch((problem: Problem) => {
+      if (problem.code === "unsupported") throw new Error(texts().published);
+      if (problem.code === "conflict") throw new Error(texts().busy);
+      throw problem.code === "denied" && hasQuota ? new Error(texts().adminsOnly) : problem;
+    });
+    setNewProject(created);
+    await Promise.all([loadProjects(), loadLinks(), loadStars()]);
+    navigate(folderUrl(created.name, ""));
+    return created.id;
+  }
+
+  /** Adds the person in the input. The name is checked first, so that a typo does not move the folder. */
+  async function addPerson() {
+    const typed = username().trim();
+    const [people, members] = await Promise.all([findPeople(typed), loadMembers(project().id)]);
+    const person =
+      people.find(({ name }) => name === typed) ??
+      people.find(({ name }) => name.toLowerCase() === typed.toLowerCase());
+    if (!person) throw new Error(texts().unknown(typed));
+    const current = members.find(({ user }) => user === person.name)?.role;
+    if (current && (current !== "viewer" || role() === "viewer"))
+      return { text: texts().hasAccess(person.display_name) };
+    const request = { params: { project: await ensureProject() }, body: { user: person.name, role: role() } };
+    try {
+      if (current) await api.patch("/api/projects/{project}/members", request);
+      else await api.post("/api/projects/{project}/members", request);
+    } catch (error) {
+      throw (error as Problem).code === "denied" ? new Error(texts().needsLink(person.display_name)) : error;
+    }
+    setUsername("");
+    await loadProjects();
+    return { text: texts().added(person.display_name) };
   }
 
   function add(event: SubmitEvent) {
     event.preventDefault();
-    const user = username().trim();
-    void runWithStatus(async () => {
-      await api.post("/api/projects/{project}/members", {
-        params: { project: props.project.id },
-        body: { user, role: role() },
-      });
-      setUsername("");
-      return { text: texts().added(user) };
-    });
+    void runWithStatus(addPerson);
   }
 
   const invite = () =>
     runWithStatus(async () => {
-      const params = { project: props.project.id };
+      const params = { project: await ensureProject() };
       const created = await api.post("/api/projects/{project}/invites", { params, body: { role: role() } });
       const link = absoluteUrl(created.link);
       return (await copyToClipboard(link)) ? { text: texts().copied } : { text: texts().made, link };
     });
 
   return (
-    <Dialog title={texts().title(props.project.name)} onClose={props.onClose}>
+    <Dialog
+      title={isFolder() ? texts().folderTitle(nameOf(props.path)) : texts().title(project().name)}
+      onClose={props.onClose}
+    >
+      <Show when={isFolder()} fallback={<p class="muted">{texts().everything(project().name)}</p>}>
+        <p>{texts().becomesProject(props.project.name)}</p>
+        <ul class="detail-list small muted">
+          <li>
+            <Icon name="people" small />
+            <span class="grow">{texts().keepsAccess}</span>
+          </li>
+          <li>
+            <Icon name="laptop" small />
+            <span class="grow">{texts().devices(props.project.name)}</span>
+          </li>
+          <li>
+            <Icon name="back" small />
+            <span class="grow">{texts().history(props.project.name)}</span>
+          </li>
+        </ul>
+      </Show>
       <form class="stack" onSubmit={add}>
         <div class="row">
           <span class="grow strong">{texts().role}</span>
@@ -74,14 +146,18 @@ export function InviteDialog(props: { project: Project; onClose: () => void }) {
               required
             />
           </div>
-          <button class="btn cta">{texts().add}</button>
+          <button class="btn cta" disabled={isBusy()}>
+            {isFolder() ? texts().share : texts().add}
+          </button>
         </div>
         <datalist id="people">
-          <For each={suggestions.latest}>{({ name }) => <option value={name} />}</For>
+          <For each={suggestions.latest}>
+            {(person) => <option value={person.name}>{person.display_name}</option>}
+          </For>
         </datalist>
       </form>
       <p class="small muted">{texts().or}</p>
-      <button class="btn wide" onClick={invite}>
+      <button class="btn wide" disabled={isBusy()} onClick={invite}>
         <Icon name="link" />
         {texts().create}
       </button>

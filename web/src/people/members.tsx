@@ -1,87 +1,71 @@
-// Lists a project's members and their roles, which owners can change.
+// Shows who has access to a shared file or folder. Roles apply to the whole project, so they can only be changed
+// on the project's page.
 
-import { For, Show, createResource, createSignal } from "solid-js";
-import { api } from "../api/client";
-import type { Member, Project, Role } from "../api/types";
-import { loadProjects } from "../layout/projects";
-import { openDialog } from "../components/dialog";
+import { For, Match, Show, Switch, createResource } from "solid-js";
+import { navigate, pageUrl } from "../router";
+import type { Project } from "../api/types";
 import { Icon } from "../components/icon";
-import { Select } from "../components/select";
+import { latestValue } from "../components/latest-value";
 import { me } from "../session/session";
 import { featureTexts } from "../i18n";
 import { Avatar } from "./avatar";
-import { ProjectSettings } from "./project-settings";
-import { roleName, roleOptions } from "./roles";
+import { openInviteDialog } from "./invite-dialog";
+import { loadMembers } from "./names";
+import { roleName } from "./roles";
 
 const texts = () => featureTexts().people.members;
 
-export function Members(props: { project: Project; onInvite: () => void }) {
-  const [list, { refetch }] = createResource(async () => {
-    const query = { limit: 1000 };
-    return (
-      await api.get("/api/projects/{project}/members", { params: { project: props.project.id }, query })
-    ).items;
-  });
-  const [errorText, setErrorText] = createSignal<string>();
-  const isOwner = () => props.project.role === "owner";
+export function Members(props: { project: Project; path: string; isFolder: boolean; onClose: () => void }) {
+  const [members] = createResource(() => props.project.id, loadMembers);
 
-  async function change(member: Member, role: Role | "remove") {
-    const params = { project: props.project.id, user: member.user };
-    try {
-      if (role === "remove") await api.delete("/api/projects/{project}/members/{user}", { params });
-      else await api.patch("/api/projects/{project}/members/{user}", { params, body: { role } });
-      setErrorText(undefined);
-    } catch (error) {
-      setErrorText((error as Error).message);
-    }
-    await refetch();
-    // An owner may have changed their own role, so reload the projects to update their permissions.
-    if (member.user === me()?.user) await loadProjects();
+  function openProjectPage() {
+    navigate(pageUrl("projects", props.project.id));
+    props.onClose();
   }
 
   return (
     <section class="stack">
-      <h3>{texts().title}</h3>
+      <div class="row">
+        <h3 class="grow truncate">{texts().title(props.project.name)}</h3>
+        <Show when={props.project.role === "owner"}>
+          <button class="link" onClick={openProjectPage}>
+            {texts().manage}
+          </button>
+        </Show>
+      </div>
       <ul class="detail-list">
-        <For each={list.latest}>
+        <For each={latestValue(members)}>
           {(member) => (
             <li>
-              <Avatar user={member.user} />
-              <span class="grow truncate">{member.user === me()?.user ? texts().you : member.user}</span>
-              <Show when={isOwner()} fallback={<small class="muted">{roleName(member.role)}</small>}>
-                <Select
-                  label={texts().role(member.user)}
-                  value={member.role as Role | "remove"}
-                  options={[...roleOptions(), ["remove", texts().remove]]}
-                  onChange={(role) => change(member, role)}
-                />
-              </Show>
+              <Avatar user={member.display_name} />
+              <span class="grow truncate">
+                {member.user === me()?.user ? texts().you : member.display_name}
+              </span>
+              <small class="muted">{roleName(member.role)}</small>
             </li>
           )}
         </For>
-        <Show when={isOwner()}>
-          <li>
-            <button class="link row" onClick={() => props.onInvite()}>
-              <Icon name="add" />
-              {texts().invite(props.project.name)}
-            </button>
-          </li>
-          <li>
-            <button
-              class="link row"
-              onClick={() =>
-                openDialog((close) => <ProjectSettings project={props.project} onClose={close} />)
-              }
-            >
-              <Icon name="settings" />
-              {featureTexts().people.projectSettings.title(props.project.name)}
-            </button>
-          </li>
-        </Show>
       </ul>
-      <p class="danger small" role="alert" hidden={!errorText()}>
-        {errorText()}
-      </p>
+      <Switch
+        fallback={
+          <button class="btn wide" onClick={() => openInviteDialog(props.project, props.path)}>
+            <Icon name="people" />
+            <span class="truncate">
+              {props.path ? texts().shareFolder : texts().invite(props.project.name)}
+            </span>
+          </button>
+        }
+      >
+        <Match when={props.project.role !== "owner"}>
+          <small class="muted">{texts().ownersOnly(props.project.name)}</small>
+        </Match>
+        <Match when={!props.isFolder}>
+          <small class="muted">{texts().foldersOnly}</small>
+        </Match>
+        <Match when={props.project.private && !props.path}>
+          <small class="muted">{texts().private}</small>
+        </Match>
+      </Switch>
     </section>
   );
 }

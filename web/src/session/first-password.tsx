@@ -1,12 +1,12 @@
-// Shown after the first start of the server, so that the admin replaces the generated password.
+// Shown after the first start of the server, so that the admin chooses a name and replaces the generated password.
 
 import { Show, createSignal } from "solid-js";
 import { api } from "../api/client";
 import { Brand } from "../components/brand";
-import { PasswordField } from "../components/field";
+import { Field, PasswordField } from "../components/field";
 import { Icon } from "../components/icon";
 import { coreTexts } from "../i18n";
-import { loadSession, logIn, me } from "./session";
+import { firstPassword, loadSession, logIn, me } from "./session";
 
 const MIN_PASSWORD_BYTES = 8;
 
@@ -21,7 +21,9 @@ export function FirstPasswordPage() {
     event.preventDefault();
     const form = new FormData(event.target as HTMLFormElement);
     try {
-      const body = { password: password(), current_password: form.get("now") as string };
+      const name = form.get("display_name") as string;
+      if (name) await api.patch("/api/me", { body: { display_name: name } });
+      const body = { password: password(), current_password: firstPassword() ?? (form.get("now") as string) };
       await api.put("/api/me/password", { body, skipLoginPrompt: true });
       // Changing the password revokes all sessions, so log in again.
       await logIn(me()!.user, password());
@@ -39,7 +41,13 @@ export function FirstPasswordPage() {
           <h1>{texts().title}</h1>
           <p class="muted">{texts().why}</p>
         </div>
-        <PasswordField label={texts().now} name="now" autocomplete="current-password" />
+        <Field label={texts().name} name="display_name" autocomplete="name" maxlength="64" autofocus />
+        {/* Tells password managers which account the new password belongs to. */}
+        <input hidden autocomplete="username" value={me()?.user} />
+        {/* The page forgets the password when it is reloaded. */}
+        <Show when={!firstPassword()}>
+          <PasswordField label={texts().now} name="now" autocomplete="current-password" />
+        </Show>
         <div class="stack">
           <PasswordField label={texts().next} name="next" autocomplete="new-password" onInput={setPassword} />
           <small class="row" classList={{ ok: isLongEnough(), muted: !isLongEnough() }}>

@@ -50,7 +50,7 @@ export function LoginForm(props: { user?: string }) {
     event.preventDefault();
     const form = new FormData(event.target as HTMLFormElement);
     const text = (name: string) => String(form.get(name) ?? "");
-    void tryLogin(() => logIn(text("user"), text("password"), text("code")));
+    void tryLogin(() => logIn(text("user").trim(), text("password"), text("code")));
   }
 
   async function tryLogin(login: () => Promise<void>) {
@@ -74,7 +74,16 @@ export function LoginForm(props: { user?: string }) {
 
   return (
     <form class="stack" onSubmit={submit}>
-      <Field label={texts().name} name="user" autocomplete="username" value={props.user} required autofocus />
+      <Field
+        label={texts().name}
+        name="user"
+        autocomplete="username"
+        autocapitalize="none"
+        spellcheck={false}
+        value={props.user}
+        required
+        autofocus
+      />
       <PasswordField label={texts().password} name="password" autocomplete="current-password" />
       <Show when={needsCode()}>
         <Field label={texts().code} name="code" autocomplete="one-time-code" inputmode="numeric" autofocus />

@@ -14,7 +14,9 @@ const [me, setMe] = createSignal<Me | null>();
 const [server, setServer] = createSignal<Server>();
 /** Why the login dialog is open: the session has expired, or is too old for a sensitive change. */
 const [loginReason, setLoginReason] = createSignal<"expired" | "stale">();
-export { loginReason, me, server };
+/** The generated password that the admin has just typed. It is kept only until it has been replaced. */
+const [firstPassword, setFirstPassword] = createSignal<string>();
+export { firstPassword, loginReason, me, server };
 
 /** The offline cache stores the last user under this URL, so that the app can start without a connection. */
 const LAST_LOGIN_URL = `${basePath}/api/me`;
@@ -75,6 +77,7 @@ export async function logIn(user: string, password: string, code?: string) {
   const body = { user, password, code: code || undefined };
   await api.post("/api/auth/login", { body, skipLoginPrompt: true });
   await finishLogin();
+  setFirstPassword(me()?.server_role === "admin" && server()?.first_run ? password : undefined);
 }
 
 export async function logInWithPasskey(signature: string) {

@@ -4,7 +4,7 @@ import { createSignal } from "solid-js";
 import { Card } from "../components/card";
 import { Select } from "../components/select";
 import { attempt } from "../components/toasts";
-import { me } from "../session/session";
+import { loadMe, me } from "../session/session";
 import { language, featureTexts } from "../i18n";
 import { languages } from "../i18n/load";
 import { PasskeysCard } from "./passkeys";
@@ -13,8 +13,20 @@ import { changePreferences, preferences, type Preferences } from "./preferences"
 import { SecondFactorRow } from "./second-factor";
 import { SessionsCard } from "./sessions";
 import { SpeedCard } from "./speed";
+import { api } from "../api/client";
+import { openRenameDialog } from "../people/rename-dialog";
 
 const texts = () => featureTexts().settings.page;
+
+function changeName() {
+  openRenameDialog({
+    title: texts().changeName,
+    note: texts().nameNote(me()!.user),
+    name: me()!.display_name,
+    maxLength: 64,
+    save: (name) => api.patch("/api/me", { body: { display_name: name } }).then(loadMe),
+  });
+}
 
 export default function SettingsPage() {
   /** Incremented when all other sessions have been revoked, to reload the list. */
@@ -30,6 +42,16 @@ export default function SettingsPage() {
         <div class="cols">
           <div class="stack">
             <Card title={texts().account(me()!.user)} note={texts().accountNote}>
+              <li>
+                <span class="grow">
+                  {texts().name}
+                  <br />
+                  <small class="muted">{me()!.display_name}</small>
+                </span>
+                <button class="btn" aria-label={texts().changeName} onClick={changeName}>
+                  {featureTexts().settings.password.change}
+                </button>
+              </li>
               <PasswordRow onChanged={() => setSessionsVersion(sessionsVersion() + 1)} />
               <SecondFactorRow />
             </Card>

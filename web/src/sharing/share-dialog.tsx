@@ -3,7 +3,6 @@
 import { Show, createSignal, onMount, untrack } from "solid-js";
 import type { Link, Project } from "../api/types";
 import { findProject } from "../layout/projects";
-import { InviteDialog } from "../people/invite-dialog";
 import { Members } from "../people/members";
 import { copyToClipboard } from "../components/clipboard";
 import { Dialog, openDialog } from "../components/dialog";
@@ -74,7 +73,9 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
     <Dialog title={texts().title(props.name)} onClose={props.onClose}>
       <Members
         project={props.projectInfo}
-        onInvite={() => openDialog((close) => <InviteDialog project={props.projectInfo} onClose={close} />)}
+        path={props.path}
+        isFolder={props.isFolder}
+        onClose={props.onClose}
       />
       <Show when={link()}>
         <AddressWarning />
