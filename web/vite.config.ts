@@ -14,10 +14,12 @@ const proxy = { target: server, changeOrigin: false, ws: true, secure: false };
  */
 const chunkGroups = [
   { name: "app", tags: ["$initial" as const] },
-  { name: "components", test: /src\/components\/(?!card)/ },
+  { name: "components", test: /src\/(components\/|people\/(avatar|login-name|roles))/ },
   { name: "search", test: /src\/(search|recent|starred)\// },
   { name: "viewer", test: /src\/(details|viewer|photos)\/(?!photos-page)/ },
   { name: "history", test: /src\/(history|deleted)\// },
+  { name: "sharing", test: /src\/(people|sharing)\// },
+  { name: "settings", test: /src\/(devices|phone|settings)\/(?!qr)/ },
 ];
 
 export default defineConfig({
