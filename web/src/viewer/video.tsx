@@ -3,12 +3,17 @@
 import { Show, createSignal, type JSX } from "solid-js";
 import type { Entry } from "../api/types";
 
+/** How long a video may play without a picture. WebKit can report the size only after playback has begun. */
+const PICTURE_GRACE_SECONDS = 0.5;
+
 export function VideoView(props: { file: Entry; url: string; poster: string; fallback: JSX.Element }) {
   const [isUnsupported, setUnsupported] = createSignal(false);
+  let checkedUrl: string | undefined;
 
   /** A browser that lacks only the video codec plays the sound, and reports no error. */
   function checkPicture({ currentTarget: video }: { currentTarget: HTMLVideoElement }) {
-    if (video.videoWidth > 0) return;
+    if (video.videoWidth > 0 || video.currentTime < PICTURE_GRACE_SECONDS || checkedUrl === props.url) return;
+    checkedUrl = props.url;
     // The file may really have only sound, unless the server found a size or a frame in it.
     if (props.file.media?.width) return setUnsupported(true);
     const frame = new Image();
@@ -24,7 +29,7 @@ export function VideoView(props: { file: Entry; url: string; poster: string; fal
         controls
         autoplay
         playsinline
-        onLoadedData={checkPicture}
+        onTimeUpdate={checkPicture}
         onError={({ currentTarget }) =>
           setUnsupported(currentTarget.error?.code !== MediaError.MEDIA_ERR_NETWORK)
         }
