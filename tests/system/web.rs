@@ -1,5 +1,5 @@
-//! Tests the web app in Chromium. The flows are in `web/tests/`, one file per subject, and each file starts
-//! its own server.
+//! Tests the web app in Chromium, and its main flows in Firefox and WebKit. The flows are in `web/tests/`,
+//! one file per subject, and each file starts its own server.
 
 use crate::support::server::binary;
 use crate::support::{missing_requirement, process, skip};
@@ -207,6 +207,15 @@ fn browsers_on_one_lan_send_files_directly() {
         return skip(&reason);
     }
     check("direct");
+}
+
+#[test]
+fn main_flows_work_in_firefox_and_webkit() {
+    let programs = ["firefox-esr", "geckodriver", "WebKitWebDriver", "xvfb-run", "ffmpeg"];
+    if let Some(reason) = missing_requirement(false, &programs) {
+        return skip(&reason);
+    }
+    check("engines");
 }
 
 #[test]

@@ -1,0 +1,103 @@
+// The main flows of members and guests in Firefox and WebKit. All other tests use Chromium.
+
+import { execFileSync } from "node:child_process";
+import { randomBytes } from "node:crypto";
+import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, before, test } from "node:test";
+import { pdf } from "./pdf.mjs";
+import { startServer } from "./server.mjs";
+import { ENTER, engines, until, withBrowser } from "./webdriver.mjs";
+
+const FILES = ["a.jpg", "b.webm", "c.pdf"];
+
+let server, anna, folder;
+const local = (name) => join(folder, name);
+
+before(async () => {
+  server = await startServer();
+  anna = await server.addUser("anna");
+  folder = await mkdtemp(join(tmpdir(), "larder-engines-"));
+  const source = ["-v", "error", "-f", "lavfi", "-i", "testsrc=size=320x240:rate=5:duration=1"];
+  execFileSync("ffmpeg", [...source, "-frames:v", "1", local("a.jpg"), "-c:v", "libvpx", local("b.webm")]);
+  await writeFile(local("c.pdf"), pdf(["The tenant shall pay"]));
+  // Large enough to be uploaded in several parts.
+  await writeFile(local("large.bin"), randomBytes(12 << 20));
+});
+after(() => Promise.all([server?.stop(), rm(folder, { recursive: true, force: true, maxRetries: 10 })]));
+
+/** Uploads files with the picker, and waits until the server has them in the folder `target`. */
+async function upload(browser, names, target) {
+  await browser.click("Add files");
+  await browser.pick(names.map(local));
+  for (const name of names) {
+    await until(`the upload of ${name}`, async () => {
+      const stored = await server.send("GET", `/dav/home/${target}/${name}`);
+      return Buffer.from(await stored.arrayBuffer()).equals(await readFile(local(name)));
+    });
+  }
+}
+
+/** Opens the photo, the video and the PDF from the gallery. */
+async function viewFiles(browser) {
+  await browser.waitForText("c.pdf");
+  await browser.click("Gallery");
+  const hasLoaded = (selector) => document.querySelector(selector).naturalWidth > 0;
+  await browser.waitFor(hasLoaded, "[role=option][aria-label='a.jpg'] img");
+  await browser.click("a.jpg");
+  await browser.waitFor(hasLoaded, "[role=dialog] img[alt='a.jpg']");
+  await browser.click("Close");
+  await browser.click("b.webm");
+  await browser.waitFor(() => {
+    const video = document.querySelector("video");
+    return video.ended && video.videoWidth > 0;
+  });
+  await browser.click("Close");
+  await browser.click("c.pdf");
+  await browser.waitForText("The tenant shall pay");
+  await browser.click("Close");
+}
+
+/** Fills a new folder as a member, and returns a link to it. */
+async function shareFolder(browser, name) {
+  await browser.open(`${server.url}/p/home`);
+  await browser.type("input", anna.user);
+  await browser.type("input[type=password]", anna.password + ENTER);
+  await browser.click("Add");
+  await browser.click("New folder");
+  await browser.type("dialog[open] input", name + ENTER);
+  await browser.click(name);
+  await browser.waitFor((wanted) => document.querySelector("main h1").innerText.includes(wanted), name);
+  await upload(browser, FILES, name);
+  await browser.click("Share");
+  await browser.clickSelector("dialog[open] [role=switch]");
+  const path = await browser.waitFor(() => document.body.innerText.match(/\/s\/\S{43}/)[0]);
+  await browser.click("Close");
+  return server.url + path;
+}
+
+for (const engine of Object.keys(engines)) {
+  test(`members and guests exchange files in ${engine}`, async () => {
+    const home = await mkdtemp(local(engine));
+    await withBrowser(engine, home, async (browser) => {
+      const link = await shareFolder(browser, engine);
+      await viewFiles(browser);
+
+      await browser.open(`${server.url}/healthz`);
+      await browser.deleteCookies();
+      await browser.open(link);
+      await viewFiles(browser);
+      await browser.click("a.jpg");
+      await browser.click("Download");
+      const photo = await readFile(local("a.jpg"));
+      await until("the download", async () => photo.equals(await readFile(join(home, "a.jpg"))));
+
+      const body = { path: engine, kind: "upload" };
+      const inbox = await (await server.send("POST", "/api/projects/home/shares", { body })).json();
+      await browser.open(new URL(inbox.link, server.url).href);
+      await upload(browser, ["large.bin"], engine);
+      await browser.waitForText("Arrived");
+    });
+  });
+}
