@@ -30,11 +30,19 @@ export class Problem extends Error {
     requestId?: string,
   ): Problem {
     const { code = codeForStatus(status), detail, params = {} } = body;
-    const { codes, offline, other } = coreTexts().problems;
-    const text = status === 0 ? offline : codes[code as keyof typeof codes];
-    let message = typeof text === "function" ? text(params) : (text ?? other);
-    if (detail && (!text || VAGUE_CODES.includes(code))) message += ` (${detail})`;
-    return new Problem(status, code as Code, message, detail, requestId);
+    // Translate on first use, because the session request can fail before the texts have loaded.
+    return Object.defineProperty(new Problem(status, code as Code, "", detail, requestId), "message", {
+      configurable: true,
+      set(value: string) {
+        Object.defineProperty(this, "message", { value, writable: true });
+      },
+      get() {
+        const { codes, offline, other } = coreTexts().problems;
+        const text = status === 0 ? offline : codes[code as keyof typeof codes];
+        const message = typeof text === "function" ? text(params) : (text ?? other);
+        return detail && (!text || VAGUE_CODES.includes(code)) ? `${message} (${detail})` : message;
+      },
+    });
   }
 }
 
