@@ -27,7 +27,7 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Grace period for processes that have files open in a mount when it is unmounted, after which their requests
+/// Grace period for processes with open files in a mount when it is unmounted, after which their requests
 /// are aborted. The whole shutdown has to finish within 5 s.
 const BUSY_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// The grace period if no file is open, for example if a shell merely has its working directory in the mount.

@@ -174,7 +174,7 @@ impl Connection {
     }
 }
 
-/// Performs the TLS handshake. Returns `None` if there is nothing more to serve, because the client used plain
+/// Performs the TLS handshake. Returns `None` if nothing is left to serve, because the client used plain
 /// HTTP and was redirected, or because it was an ACME CA validating a challenge certificate.
 async fn handshake(
     socket: TcpStream,

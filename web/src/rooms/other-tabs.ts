@@ -13,7 +13,7 @@ export function respondToOtherTabs(hasOffer: (offerId: string) => boolean) {
   channel.onmessage = ({ data }) => hasOffer(data.wanted) && channel.postMessage({ found: data.wanted });
 }
 
-/** Returns a signal that is true while another tab has the offer's files, and `undefined` until that is known. */
+/** Returns a signal that is true while another tab has the files, and `undefined` until that is known. */
 export function watchOtherTabs(offerId: string) {
   const [isFound, setFound] = createSignal<boolean>();
   const channel = new BroadcastChannel(CHANNEL);
