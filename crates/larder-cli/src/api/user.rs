@@ -199,7 +199,13 @@ impl UserArgs {
             }
             UserCommand::Remove { name } => {
                 let removed = server.request("DELETE", &user_path(&name), None)?;
-                context.show(&removed, |_: Value| format!("Removed {name}\n"))?;
+                context.show(&removed, |_: Value| {
+                    format!(
+                        "Removed {name} and deleted their private project, if they had one\n\
+                         To restore it within 30 days, find it with `larder project list --deleted` and run \
+                         `larder project restore`\n"
+                    )
+                })?;
             }
         }
         Ok(ExitCode::SUCCESS)
