@@ -5,8 +5,9 @@ use super::draft_folder::DraftFolder;
 use super::hashes::store_hash_op;
 use crate::{Actor, Commits, Destination, Drive, KeyedLock, Tree, acl, is_within};
 use larder_core::{Error, Location, Node, NodeId, Result, existing, stop};
-use larder_store::catalog::{NewNode, Replace, Unlink, XattrMode};
+use larder_store::catalog::{Attrs, NewNode, Replace, Unlink, XattrMode};
 use larder_store::{Catalog, ChunkStore, Expect, Op};
+use std::collections::HashMap;
 use std::ops::Range;
 
 /// The depth of a copy. Source: RFC 4918 § 9.8.3.
@@ -29,6 +30,8 @@ pub struct Copier<'a> {
     /// For a cross-project copy: the source drive and the destination's chunk store.
     cross_project: Option<(&'a Drive, &'a dyn ChunkStore)>,
     actor: &'a Actor,
+    /// True if the copy keeps owners, ACLs, times and hard links.
+    is_move: bool,
     /// Optional permission check that runs before each commit.
     permission_check: Option<&'a dyn Fn() -> Result<()>>,
     /// A large copy that has been built but not yet published.
@@ -64,17 +67,32 @@ impl Drive {
         Copier { source_tree: from.tree(), cross_project, ..Copier::new(self.tree(), self.commits(), actor) }
     }
 
-    /// Durably copies the contents of `folder` in `from` into the root of this drive. The copy is not atomic,
-    /// so the project must be new and still hidden.
+    /// Durably copies `folder` in `from` onto the root of this drive, as part of a move. Owners, modes, times,
+    /// ACLs, extended attributes and hard links within the folder are kept. The copy is not atomic, so the
+    /// project must be new and still hidden.
     ///
     /// # Errors
     /// `Unsupported` for device-hosted content, because its device serves only the original project; store
     /// errors.
     pub fn fill_from(&self, actor: &Actor, from: &Drive, folder: NodeId) -> Result<()> {
         let _pin = from.commits().pin_snapshot();
-        let copier = self.copier_from(from, actor);
+        // Content and owners stay the same, so nobody gains a privilege.
+        let actor = Actor { keeps_privileges: true, ..actor.clone() };
+        let copier = Copier { is_move: true, ..self.copier_from(from, &actor) };
         let mut copy = copier.new_job(NodeId::ROOT, None);
-        copier.add_members(&mut copy, folder, |node| match from.hosted().record(node)? {
+        let folder = from.node(folder)?;
+        let attrs = Attrs {
+            mode: Some(folder.mode),
+            uid: Some(folder.uid),
+            gid: Some(folder.gid),
+            ..Attrs::default()
+        };
+        copy.draft.push(Op::SetAttrs { node: NodeId::ROOT, attrs });
+        for name in from.catalog().xattrs(folder.id)? {
+            let value = Some(from.catalog().xattr(folder.id, &name)?);
+            copy.draft.push(Op::SetXattr { node: NodeId::ROOT, name, value, mode: XattrMode::Any });
+        }
+        copier.add_members(&mut copy, &folder, |node| match from.hosted().record(node)? {
             Some(_) => Err(Error::unsupported("the folder contains files that a device has published")),
             None => Ok(()),
         })?;
@@ -135,6 +153,7 @@ impl<'a> Copier<'a> {
             source_tree: tree,
             cross_project: None,
             actor,
+            is_move: false,
             permission_check: None,
             unfinished: None,
         }
@@ -213,7 +232,7 @@ impl<'a> Copier<'a> {
         let mut copy = self.new_job(root, acl::default_acl(&**self.tree.catalog(), to.0)?);
         self.add_node(&mut copy, source, root, to)?;
         if depth == CopyDepth::Infinity && source.is_folder() {
-            self.add_members(&mut copy, source.id, |_| Ok(()))?;
+            self.add_members(&mut copy, source, |_| Ok(()))?;
         }
         copy.record_possession()?;
         Ok(copy)
@@ -230,27 +249,50 @@ impl<'a> Copier<'a> {
     fn add_members(
         &self,
         copy: &mut CopyJob<'a>,
-        source: NodeId,
+        source: &Node,
         check: impl Fn(&Node) -> Result<()>,
     ) -> Result<()> {
-        let mut folders = vec![(source, copy.draft.root())];
-        while let Some((source_folder, to)) = folders.pop() {
+        let mut folders = vec![(source.id, times_of(source), copy.draft.root())];
+        // The copies of moved files that have several names.
+        let mut linked: HashMap<NodeId, NodeId> = HashMap::new();
+        while let Some((source_folder, times, to)) = folders.pop() {
             for entry in self.source_tree.entries(source_folder) {
                 let entry = entry?;
                 check(&entry.node)?;
-                if copy.draft.is_full() {
-                    if copy.lock.is_none() {
-                        copy.lock = Some(self.commits.lock_copies(self.actor)?);
-                    }
-                    self.check_permission()?;
-                    copy.commit_batch()?;
+                self.commit_if_full(copy)?;
+                if let Some(&node) = linked.get(&entry.node.id) {
+                    copy.draft.push(Op::Link { node, parent: to, name: entry.name });
+                    continue;
                 }
                 let id = self.tree.catalog().new_id()?;
                 self.add_node(copy, &entry.node, id, (to, entry.name))?;
-                folders.extend(entry.node.is_folder().then_some((entry.node.id, id)));
+                if entry.node.is_folder() {
+                    folders.push((entry.node.id, times_of(&entry.node), id));
+                } else if self.is_move {
+                    copy.draft.push(Op::SetAttrs { node: id, attrs: times_of(&entry.node) });
+                    if entry.node.nlink > 1 {
+                        linked.insert(entry.node.id, id);
+                    }
+                }
+            }
+            // A folder's times come last, because adding entries changes them.
+            if self.is_move {
+                self.commit_if_full(copy)?;
+                copy.draft.push(Op::SetAttrs { node: to, attrs: times });
             }
         }
         Ok(())
+    }
+
+    fn commit_if_full(&self, copy: &mut CopyJob<'a>) -> Result<()> {
+        if !copy.draft.is_full() {
+            return Ok(());
+        }
+        if copy.lock.is_none() {
+            copy.lock = Some(self.commits.lock_copies(self.actor)?);
+        }
+        self.check_permission()?;
+        copy.commit_batch()
     }
 
     /// Adds the operations that copy one node, without its members, as node `id`.
@@ -275,9 +317,14 @@ impl<'a> Copier<'a> {
             mtime: Some(source.mtime),
             draft: false,
         };
-        // Every node in the copy inherits the same default ACL.
-        let creation = acl::create_ops_for_copy(copy.default_acl.as_deref(), to, node, &mut xattrs)?;
-        creation.into_iter().for_each(|op| copy.draft.push(op));
+        if self.is_move {
+            let node = Box::new(NewNode { uid: source.uid, gid: source.gid, ..node });
+            copy.draft.push(Op::Create { parent: to.0, name: to.1, node });
+        } else {
+            // Every node in the copy inherits the same default ACL.
+            let creation = acl::create_ops_for_copy(copy.default_acl.as_deref(), to, node, &mut xattrs)?;
+            creation.into_iter().for_each(|op| copy.draft.push(op));
+        }
         for (name, value) in xattrs {
             copy.draft.push(Op::SetXattr { node: id, name, value: Some(value), mode: XattrMode::Any });
         }
@@ -291,6 +338,10 @@ impl<'a> Copier<'a> {
         }
         Ok(())
     }
+}
+
+fn times_of(node: &Node) -> Attrs {
+    Attrs { atime: Some(node.atime), mtime: Some(node.mtime), btime: Some(node.btime), ..Attrs::default() }
 }
 
 /// Returns the operation that removes `replaced`, which the copy replaces.

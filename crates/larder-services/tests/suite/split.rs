@@ -3,14 +3,14 @@
 use crate::support::{
     Store, add_home_member, add_project, error_kind, operator, services, set_role, users, write,
 };
-use larder_core::{DrivePath, ErrorKind, Name, NodeId, Result, Role};
+use larder_core::{DrivePath, ErrorKind, Name, NodeId, Result, Role, Timestamp};
 use larder_drive::{Actor, CopyDepth, Destination, Drive, Frontend, WriteTarget};
 use larder_services::{
     Caller, HOME, NewShare, ProjectAction, ProjectChange, ProjectRecord, ProjectSplit, Services, ShareKind,
     ShareTarget, UserChange,
 };
-use larder_store::Durability;
-use larder_store::catalog::{RecordRange, Replace, Unlink};
+use larder_store::catalog::{Attrs, RecordRange, Replace, Unlink, XattrMode};
+use larder_store::{Durability, Op};
 use larder_testkit::faulty::StoreCall;
 use std::sync::Arc;
 
@@ -193,5 +193,29 @@ fn concurrent_write_is_kept_and_fails_the_split() -> Result<()> {
     assert_eq!(stored_projects(&services)?, 1);
     split(&services, &ann, HOME)?;
     assert!(node(&*open(&services, "ann", "trip")?, "day/late").is_some());
+    Ok(())
+}
+
+#[test]
+fn attributes_and_hard_links_are_kept() -> Result<()> {
+    let (services, _, day) = filled_home()?;
+    let old = services.home();
+    let photo = old.lookup(day, &name("photo"))?.id;
+    let trip = old.node(day)?.parent;
+    let [atime, mtime, btime] = [1, 2, 3].map(|ns| Some(Timestamp(ns)));
+    let attrs = Attrs { mode: Some(0o2750), uid: Some(7), gid: Some(8), atime, mtime, btime };
+    let mut ops = vec![Op::Link { node: photo, parent: trip, name: name("link") }];
+    for node in [trip, day, photo] {
+        ops.push(Op::SetXattr { node, name: b"user.a".to_vec(), value: Some(vec![1]), mode: XattrMode::Any });
+        ops.push(Op::SetAttrs { node, attrs });
+    }
+    old.commit(&Actor { keeps_privileges: true, ..actor() }, Vec::new(), ops, Durability::Process)?;
+    let new = open(&services, "ann", &split(&services, &Caller::operator("ann"), HOME)?)?;
+    assert_eq!(node(&new, "link"), node(&new, "day/photo"));
+    for id in [Some(NodeId::ROOT), node(&new, "day"), node(&new, "link")] {
+        let copy = new.node(id.expect("the node was moved"))?;
+        assert!(attrs.matches(&copy), "{copy:?}");
+        assert_eq!(new.catalog().xattr(copy.id, b"user.a")?, [1]);
+    }
     Ok(())
 }
