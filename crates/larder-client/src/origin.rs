@@ -196,8 +196,12 @@ impl HttpOrigin {
 
 impl Origin for HttpOrigin {
     fn project(&self) -> Result<RemoteProject> {
-        let project: WireProject = self.get("")?;
-        Ok(RemoteProject { root: project.root.decode()?, cursor: parse_cursor(&project.cursor)? })
+        let project: WireProject = self.get_with_deadline("")?;
+        Ok(RemoteProject {
+            root: project.root.decode()?,
+            keeps_history: project.keeps_history,
+            cursor: parse_cursor(&project.cursor)?,
+        })
     }
 
     fn entries(&self, folder: NodeId, after: Option<&Name>, limit: usize) -> Result<FolderPage> {

@@ -38,7 +38,8 @@ pub(crate) async fn project(service: Arc<Service>) -> Result<Response<Body>, Fai
         // Read the cursor first, so that the feed replays any change made while the root is being read.
         let cursor = shared.encode_cursor(&drive.catalog().latest_cursor()?)?;
         let root = describe(&drive, &linked_node(&drive, NodeId::ROOT)?)?;
-        Ok(WireProject { root, role: shared.role.name().to_owned(), cursor })
+        let keeps_history = drive.retention().history_ns() > 0;
+        Ok(WireProject { root, role: shared.role.name().to_owned(), keeps_history, cursor })
     };
     Ok(response::json(StatusCode::OK, &service.queue.call(read).await?))
 }

@@ -18,6 +18,8 @@ pub type ChunkCallback<'a> = &'a mut dyn FnMut(usize, Option<Bytes>) -> Result<(
 pub struct RemoteProject {
     /// The root folder.
     pub root: NodeWithXattrs,
+    /// True if deleted files can be restored.
+    pub keeps_history: bool,
     /// The current position in the change feed. Anything read afterward is at least this recent.
     pub cursor: Cursor,
 }

@@ -1,11 +1,15 @@
 //! Recognizes the trash folders of desktops. Moving a file there deletes it, so that it appears in the
-//! drive's deleted files and is no longer shared.
+//! drive's deleted files and is no longer shared. When in doubt, the file is really moved, which loses nothing.
 //!
 //! See the FreeDesktop.org Trash specification, and `docs/decisions/0706-desktop-trash-deletes.md`.
 
-use crate::Retention;
-use larder_core::{Error, Location, Name, Node, NodeId, Result, existing};
-use larder_store::Catalog;
+use crate::{Actor, Drive, Frontend};
+use larder_core::{Location, Name, Node, Result, existing};
+use larder_store::catalog::Unlink;
+use larder_store::{Catalog, Op};
+
+/// Maximum number of nodes that one move examines. A larger folder is really moved.
+const MAX_CHECKED_NODES: usize = 10_000;
 
 /// The suffix of the file in which a desktop records where a trashed file came from.
 pub(crate) const INFO_SUFFIX: &[u8] = b".trashinfo";
@@ -15,31 +19,88 @@ pub fn is_trash_name(name: &[u8]) -> bool {
     matches!(name, b".Trash" | b".Trashes") || name.strip_prefix(b".Trash-").is_some_and(is_uid)
 }
 
-/// Returns true if a move between two folders puts a file into `.Trash-UID/files`, `.Trash/UID/files` or
-/// `.Trashes/UID`. These count at any depth, because clients can mount any folder.
-pub fn is_move_to_trash(catalog: &dyn Catalog, from: NodeId, to: NodeId) -> Result<bool> {
-    if from == to {
-        return Ok(false);
-    }
-    let mut folder = catalog.node(to)?;
-    if name_of(&folder) == b"files" {
-        folder = catalog.node(folder.parent)?;
-        if is_trash_name(name_of(&folder)) {
-            return Ok(true);
-        }
-    }
-    Ok(is_uid(name_of(&folder)) && is_trash_name(name_of(&catalog.node(folder.parent)?)))
+/// Returns true if a move puts a node into a trash, and deleting the node instead is safe. `may_empty` returns
+/// whether the actor may remove the entries of a folder. On a device, this may wait for the server.
+pub fn should_delete(
+    drive: &Drive,
+    actor: &Actor,
+    from: &Location,
+    to: &Location,
+    may_empty: impl Fn(&Node) -> bool,
+) -> bool {
+    is_move_to_trash(drive, actor, from, to).unwrap_or(false)
+        && is_safe_to_delete(drive, actor, from, may_empty).unwrap_or(false)
 }
 
-/// Checks that a trashed file could be restored.
-///
-/// # Errors
-/// `Denied` if the drive keeps no history. The desktop then asks whether to delete the file permanently.
-pub fn check_restorable(retention: &Retention) -> Result<()> {
-    if retention.history_ns() == 0 {
-        return Err(Error::denied("this project has no trash, because it keeps no history"));
+/// Returns true for a move from outside any trash to a new name in `.Trash-UID/files`, `.Trash/UID/files` or
+/// `.Trashes/UID`.
+fn is_move_to_trash(drive: &Drive, actor: &Actor, from: &Location, to: &Location) -> Result<bool> {
+    let catalog = drive.catalog();
+    // Rule out most renames without reading a path.
+    if from.0 == to.0
+        || !catalog
+            .node(to.0)?
+            .name
+            .is_some_and(|name| name.as_bytes() == b"files" || is_uid(name.as_bytes()))
+    {
+        return Ok(false);
     }
-    Ok(())
+    let path = drive.path_of(to.0)?;
+    let names: Vec<&[u8]> = path.names().iter().map(Name::as_bytes).collect();
+    let (volume, uid, needs_info) = match names.as_slice() {
+        [volume @ .., b".Trash", uid, b"files"] => (volume, *uid, true),
+        [volume @ .., trash, b"files"] => (volume, trash.strip_prefix(b".Trash-").unwrap_or_default(), true),
+        [volume @ .., b".Trashes", uid] => (volume, *uid, false),
+        _ => return Ok(false),
+    };
+    // A WebDAV client can mount any folder, and its uid is unknown.
+    let is_own_trash = actor.frontend != Frontend::Mount
+        || (needs_info && volume.is_empty() && uid == actor.uid.to_string().as_bytes());
+    if !is_uid(uid) || !is_own_trash || existing(catalog.lookup(to.0, &to.1))?.is_some() {
+        return Ok(false);
+    }
+    if drive.path_of(from.0)?.names().iter().any(|name| is_trash_name(name.as_bytes())) {
+        return Ok(false);
+    }
+    Ok(!needs_info || info_location(catalog, to)?.is_some_and(|info| catalog.lookup(info.0, &info.1).is_ok()))
+}
+
+/// Returns true if the actor may delete everything at and below `from`, and the server could restore it.
+fn is_safe_to_delete(
+    drive: &Drive,
+    actor: &Actor,
+    from: &Location,
+    may_empty: impl Fn(&Node) -> bool,
+) -> Result<bool> {
+    let outbox = drive.catalog().outbox();
+    let keeps_history = match outbox {
+        Some(outbox) => outbox.server_keeps_history()?,
+        None => drive.retention().history_ns() > 0,
+    };
+    if !keeps_history {
+        return Ok(false);
+    }
+    let mut pending = vec![drive.catalog().lookup(from.0, &from.1)?];
+    let mut count = 1;
+    while let Some(node) = pending.pop() {
+        let is_unsent = outbox.map_or(Ok(false), |outbox| outbox.is_queued(node.id))?;
+        if is_unsent || node.draft || drive.unsaved().contains(node.id) {
+            return Ok(false);
+        }
+        if node.is_folder() {
+            for entry in drive.tree().entries(node.id) {
+                count += 1;
+                if count > MAX_CHECKED_NODES || !may_empty(&node) {
+                    return Ok(false);
+                }
+                pending.push(entry?.node);
+            }
+        }
+    }
+    // Check as another frontend would, to find files that are still being written through this mount.
+    let other = Actor { frontend: Frontend::Api, ..actor.clone() };
+    let unlink = Op::Unlink { parent: from.0, name: from.1.clone(), mode: Unlink::Tree };
+    Ok(drive.commits().check_locks(&other, &[unlink]).is_ok())
 }
 
 /// Returns where a Linux desktop keeps its record of the file `trashed`, if the trash has such records.
@@ -47,10 +108,6 @@ pub(crate) fn info_location(catalog: &dyn Catalog, trashed: &Location) -> Result
     let folder = existing(catalog.lookup(catalog.node(trashed.0)?.parent, &Name::new("info")?))?;
     let name = Name::new([trashed.1.as_bytes(), INFO_SUFFIX].concat()).ok();
     Ok(folder.map(|folder| folder.id).zip(name))
-}
-
-fn name_of(node: &Node) -> &[u8] {
-    node.name.as_ref().map(Name::as_bytes).unwrap_or_default()
 }
 
 fn is_uid(name: &[u8]) -> bool {

@@ -8,7 +8,7 @@ use crate::replies::negative_entry;
 use crate::view::View;
 use fuser::{FileAttr, Owner};
 use larder_core::{ErrorKind, Location, Name, Node, NodeContent, NodeId};
-use larder_drive::desktop_trash::is_move_to_trash;
+use larder_drive::desktop_trash::should_delete;
 use larder_drive::{Actor, CommitEvent, Frontend, MakeKind, NewMode, RenameFlags};
 use larder_store::CatalogChange;
 use std::ffi::{OsStr, OsString};
@@ -158,7 +158,9 @@ impl View {
         let from = (self.folder(args.ino), to_name(&args.name)?);
         let to = (self.folder(to), to_name(new_name)?);
         if matches!(flags, RenameFlags::Replace | RenameFlags::NoReplace)
-            && is_move_to_trash(self.drive.catalog(), from.0, to.0)?
+            && should_delete(&self.drive, &args.actor, &from, &to, |folder| {
+                self.owners.may_empty(args.actor.uid, folder.uid, folder.mode)
+            })
         {
             return self.trash(&args.actor, &from, to);
         }

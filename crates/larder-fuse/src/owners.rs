@@ -43,6 +43,12 @@ impl Owners {
         !matches!(self, Self::Mounter { .. })
     }
 
+    /// Returns true if `caller` may certainly remove all entries of a folder with this owner and mode. Rights
+    /// from groups and ACLs do not count, because only the kernel evaluates them.
+    pub(crate) fn may_empty(self, caller: u32, owner: u32, mode: u16) -> bool {
+        !self.are_checked() || caller == 0 || (caller == owner && mode & 0o700 == 0o700)
+    }
+
     /// Returns the attributes of a stored node as the mount shows them.
     pub(crate) fn apply(self, stat: FileAttr) -> FileAttr {
         match self {
@@ -84,4 +90,17 @@ impl Owners {
 
 fn own_ids() -> (u32, u32) {
     (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn users_may_empty_only_their_own_writable_folders() {
+        assert!(Owners::Stored.may_empty(7, 7, 0o700));
+        assert!(!Owners::Stored.may_empty(7, 8, 0o700));
+        assert!(!Owners::Stored.may_empty(7, 7, 0o500));
+        assert!(Owners::Mounter { uid: 7, gid: 7 }.may_empty(7, 8, 0o700));
+    }
 }

@@ -134,3 +134,35 @@ fn trashed_files_are_deleted_and_can_be_restored() {
         assert!(links.iter().all(|link| desktop.download(link, "a.txt") == "old\n200"));
     });
 }
+
+#[test]
+fn doubtful_moves_to_a_trash_keep_the_file() {
+    on_both_mounts(&[], |desktop| {
+        let uid = rustix::process::geteuid().as_raw();
+        let own = format!("../.Trash-{uid}");
+        // The source folder, the trash, and the suffix of the desktop's record.
+        let cases = [
+            (".", format!("backup/.Trash-{uid}"), "trashinfo"),
+            (".", format!("../.Trash-{}", uid + 1), "trashinfo"),
+            (".", own.clone(), "other"),
+            ("$T/files/.~tmp~", own.clone(), "trashinfo"),
+        ];
+        let check = |trash: &str, name: &str| {
+            let path = format!("{}/{trash}/files/{name}", desktop.folder);
+            let path = path.split_once("../").map_or(path.as_str(), |(_, rest)| rest);
+            assert_eq!(desktop.api("GET", &format!("projects/home/files/{path}")), "text\n");
+        };
+        for (number, (source, trash, suffix)) in cases.iter().enumerate() {
+            let name = format!("{}{number}", desktop.folder);
+            let run = |script: &str| desktop.run(&format!("T={trash}; S={source}; F={name}; {script}"));
+            run(&format!("mkdir -p $S $T/files $T/info; echo text >$S/$F; echo >$T/info/$F.{suffix}"));
+            run("mv $S/$F $T/files/");
+            check(trash, &name);
+        }
+        if desktop.folder == "device" {
+            desktop.run(&format!("mkdir unsent; echo old >unsent/a; echo >{own}/info/unsent.trashinfo"));
+            desktop.run(&format!("echo text >unsent/a; mv unsent {own}/files/"));
+            check(&own, "unsent/a");
+        }
+    });
+}

@@ -14,7 +14,7 @@ use crate::path::{self, FinalSymlink, FoundNode, ParsedUrl, Resolved};
 use http::header;
 use http::{Response, StatusCode, Uri};
 use larder_core::{Error, ErrorKind, Location, Node, Result, Role};
-use larder_drive::desktop_trash::{check_restorable, is_move_to_trash};
+use larder_drive::desktop_trash::should_delete;
 use larder_drive::{Actor, Copier, CopyDepth, Destination, NodeSnapshot, is_within, retry_on_conflict};
 use larder_store::catalog::{Replace, Unlink};
 use larder_store::{Durability, Expect, Op};
@@ -260,8 +260,7 @@ fn rename(call: &DavCall, to: &Target) -> Result<Response<Body>, Failure> {
     }
     let source = endpoints.source.node.id;
     let destination = Destination { to: endpoints.to, replace: to.replace, expect: endpoints.expect };
-    let renamed = if is_move_to_trash(drive.catalog(), from.0, destination.to.0)? {
-        check_restorable(drive.retention())?;
+    let renamed = if should_delete(drive, &call.actor(), &from, &destination.to, |_| true) {
         let mut expect = destination.expect;
         expect.push(Expect::Name(from.0, from.1.clone(), Some(source)));
         let unlink = Op::Unlink { parent: from.0, name: from.1, mode: Unlink::Tree };

@@ -158,6 +158,9 @@ fn moving_to_a_desktop_trash_deletes() {
         (".Trash/0/files", 404),
         (".Trash-x/files", 200),
         ("d/501", 200),
+        (".Trash/2024", 200),
+        (".Trash/files", 200),
+        (".Trash-1000/7", 200),
     ] {
         let server = Server::start();
         let mut path = "/dav/home".to_owned();
@@ -165,11 +168,15 @@ fn moving_to_a_desktop_trash_deletes() {
             path = format!("{path}/{name}");
             assert_eq!(server.status("MKCOL", &path, &[]), 201);
         }
+        let info = format!("{}/info", path.rsplit_once('/').expect("there is a parent").0);
+        assert_eq!(server.status("MKCOL", &info, &[]), 201);
+        assert_eq!(server.send("PUT", &format!("{info}/a.trashinfo"), &[], "record").status, 201);
         path.push_str("/a");
         assert_eq!(server.send("PUT", "/dav/home/a", &[], "text").status, 201);
         if status == 404 {
             server.drive.retention().set_history_ns(0);
-            assert_eq!(server.status("MOVE", "/dav/home/a", &[("Destination", &path)]), 403);
+            assert_eq!(server.status("MOVE", "/dav/home/a", &[("Destination", &path)]), 201);
+            assert_eq!(server.status("MOVE", &path, &[("Destination", "/dav/home/a")]), 201);
             server.drive.retention().set_history_ns(larder_core::DAY_NS);
         }
         assert_eq!(server.status("MOVE", "/dav/home/a", &[("Destination", &path)]), 201);

@@ -3,7 +3,7 @@
 use super::live_attrs::UnlinkedXattrs;
 use super::{MakeKind, Mount, NewMode, RenameFlags};
 use crate::drive::tree::is_concurrent_change;
-use crate::{Actor, Frontend, acl, desktop_trash, retry_on_conflict};
+use crate::{Actor, acl, desktop_trash, retry_on_conflict};
 use larder_core::{Error, ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeKind, Result, existing};
 use larder_store::catalog::{NewNode, Replace, Unlink};
 use larder_store::{DirEntry, Durability, Expect, Op};
@@ -155,19 +155,13 @@ impl Mount {
 
     /// Deletes the file or folder that a desktop wants to move to `to` in its [trash](desktop_trash), along
     /// with the desktop's record of it. Returns the names that a real move would have left, and their nodes.
+    /// The caller must check [`desktop_trash::should_delete`] first.
     ///
     /// # Errors
-    /// `NotFound`; `Denied` without history; `Locked`, also for a folder with a file that is being written.
+    /// `NotFound`; `Locked`.
     pub fn trash(&self, actor: &Actor, from: &Location, to: Location) -> Result<Vec<(Location, Node)>> {
-        desktop_trash::check_restorable(self.drive.retention())?;
-        let (parent, name) = from.clone();
-        if self.lookup(parent, &name)?.is_folder() {
-            // Check as another frontend would, because nothing can be saved in a deleted folder.
-            let other = Actor { frontend: Frontend::Api, ..actor.clone() };
-            self.drive.commits().check_locks(&other, &[Op::Unlink { parent, name, mode: Unlink::Tree }])?;
-        }
         let info = desktop_trash::info_location(self.drive.catalog(), &to)?;
-        let mut removed = vec![(to, self.remove(actor, parent, &from.1, Unlink::Tree)?)];
+        let mut removed = vec![(to, self.remove(actor, from.0, &from.1, Unlink::Tree)?)];
         // Desktops ignore a record without a file, so a failure does not matter.
         if let Some(info) = info
             && let Ok(node) = self.unlink(actor, info.0, &info.1)

@@ -20,6 +20,12 @@ pub trait Outbox {
     /// `Conflict` if changes may be missing, or if this device still has to do a full reconciliation.
     fn verify_acknowledged(&self) -> Result<()>;
 
+    /// Asks the server whether it can restore deleted files of this project.
+    ///
+    /// # Errors
+    /// `Unavailable` if the server cannot be reached.
+    fn server_keeps_history(&self) -> Result<bool>;
+
     /// Returns true if an outbox entry affects the node.
     fn is_queued(&self, node: NodeId) -> Result<bool>;
 

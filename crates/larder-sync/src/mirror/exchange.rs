@@ -311,6 +311,10 @@ impl Outbox for Mirror {
         self.acknowledged_cursor()?.map_or(Ok(()), |last| self.check_acknowledged(&last, &current))
     }
 
+    fn server_keeps_history(&self) -> Result<bool> {
+        Ok(self.origin.project()?.keeps_history)
+    }
+
     fn is_queued(&self, node: NodeId) -> Result<bool> {
         Ok(self.store.pending_step_count(node, None)? > 0)
     }

@@ -233,7 +233,11 @@ impl Origin for Server {
     fn project(&self) -> Result<RemoteProject> {
         self.count_request();
         self.check(Request::Names)?;
-        Ok(RemoteProject { root: self.node_with_xattrs(ROOT)?, cursor: self.catalog.latest_cursor()? })
+        Ok(RemoteProject {
+            root: self.node_with_xattrs(ROOT)?,
+            keeps_history: true,
+            cursor: self.catalog.latest_cursor()?,
+        })
     }
 
     fn entries(&self, folder: NodeId, after: Option<&Name>, limit: usize) -> Result<FolderPage> {
