@@ -170,9 +170,11 @@ impl Participant {
     fn add_offer(&self, room: &mut Room, transfer: Transfer) -> Result<usize> {
         room.person(&self.id).ok_or_else(not_joined)?;
         // Reject an ID that another sender's transfers still use as their offer ID. Transfers can outlive
-        // their offer, and operations on the new offer would affect them.
-        let mut foreign = room.transfers.iter().filter(|old| old.entry.sender_id != self.id);
-        if foreign.any(|old| old.entry.offer_id == transfer.entry.offer_id) {
+        // their offer, and operations on the new offer would affect them. The same goes for this sender's own
+        // transfers if they are known by the offer's ID, because they would get the new offer's chunks.
+        let id = transfer.entry.offer_id.as_str();
+        let mut survivors = room.transfers.iter().filter(|old| old.entry.offer_id == id);
+        if survivors.any(|old| old.entry.sender_id != self.id || old.public_id() == id) {
             return Err(Error::exists("transfer_id: another offer has this ID"));
         }
         if let Some(receiver) = &transfer.entry.receiver_id {

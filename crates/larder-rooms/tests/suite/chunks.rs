@@ -4,7 +4,7 @@ use crate::support::{Person, ROOM, Server, error_kind, file_offer, read_availabl
 use futures_util::FutureExt;
 use larder_core::{ErrorKind, Result};
 use larder_rest_proto::RoomStatus::{Cancelled, Completed, Failed, Paused, Pending};
-use larder_rest_proto::{RoomAccept, RoomMessage};
+use larder_rest_proto::{RoomAccept, RoomMessage, RoomOffer};
 use larder_rooms::{ChunkFeed, PushedChunk, RoomLimits};
 
 const CHUNK_BYTES: usize = 1 << 16;
@@ -196,4 +196,21 @@ fn receivers_who_share_an_id_only_control_their_own_transfer() {
     assert_eq!(statuses(), [Pending, Cancelled, Pending, Pending]);
     anna.participant.cancel(&id).expect("it can be canceled");
     assert_eq!(statuses(), [Cancelled; 4]);
+}
+
+#[test]
+fn evicted_offer_can_be_repeated_unless_its_transfers_share_its_id() {
+    let uuid = "01234567-89ab-4def-8123-456789abcdef";
+    for (id, expected) in [(uuid.to_owned(), Some(ErrorKind::Exists)), (uuid.replace('-', ""), None)] {
+        let (_server, anna, ben) = Server::with_two_participants(RoomLimits::default());
+        let request = RoomOffer { transfer_id: Some(id.clone()), ..file_offer(5) };
+        anna.offer(request.clone());
+        ben.accept(&id);
+        anna.participant.cancel(&id).expect("it can be canceled");
+        // A room holds 100 entries, so this evicts the offer but not its transfer.
+        for _ in 0..99 {
+            anna.participant.cancel(&anna.offer(file_offer(1))).expect("it can be canceled");
+        }
+        assert_eq!(anna.participant.offer(request).err().map(|error| error.kind()), expected, "{id}");
+    }
 }
