@@ -138,7 +138,7 @@ impl Services {
         let actor = Actor::new(Frontend::Api, 0, 0, SERVER);
         for member in self.records.all::<MemberRecord>(None, &project_range(source.project))? {
             let MemberRecord { user, role, .. } = &member.record;
-            retry(|| self.carry_member(number, user, *role))?;
+            retry(|| self.carry_member(caller, number, user, *role))?;
             let mut ops = Vec::new();
             for node in from.favorites().list(user)? {
                 if let Some(copy) = copy_of(node)?.filter(|copy| copy.id != NodeId::ROOT) {
@@ -160,14 +160,19 @@ impl Services {
     }
 
     /// Adds a member to the hidden project, unless that was done before or the user has been removed.
-    fn carry_member(&self, number: ProjectNumber, user: &str, role: Role) -> Result<()> {
+    fn carry_member(&self, caller: &Caller, number: ProjectNumber, user: &str, role: Role) -> Result<()> {
         let Some(account) = existing(self.records.user(user))? else { return Ok(()) };
         if self.records.member(number, user)?.is_some() {
             return Ok(());
         }
         let Versioned { version, record: mut project } = self.records.project(number)?;
+        let label = if user == caller.user {
+            self.access.label_for_splitting(user, &project)
+        } else {
+            self.access.label_for_joining(user, &project)
+        };
         // The limit on a user's projects was checked at the start, and must not fail the split now.
-        let label = self.access.label_for_joining(user, &project).unwrap_or_else(|_| project.id.clone());
+        let label = label.unwrap_or_else(|_| project.id.clone());
         project.update_counts(None, Some(role));
         let mut changes = RecordChanges::default();
         changes.put(&self.members.new_member(&project, user, role, label), Precondition::Absent);

@@ -21,6 +21,8 @@ use unicode_normalization::UnicodeNormalization;
 /// The maximum number of projects per user. Deleted projects count if the user pays for them, so that a
 /// single user cannot exhaust the [server's project limit](crate::projects).
 const MAX_PROJECTS_PER_USER: usize = 1000;
+/// The folders to which Nextcloud's iOS and Android apps upload photos by default.
+const PHONE_FOLDERS: [&str; 2] = ["Photos", "InstantUpload"];
 /// The number of random characters (5 bits each) in a project ID, after the `p` prefix.
 pub(crate) const PROJECT_ID_CHARS: usize = 15;
 
@@ -263,17 +265,30 @@ impl Access {
     /// Like [`Access::available_label`], but also avoids the name of a top-level folder in the user's private
     /// project. The user's phone may be uploading to that folder, and would upload to this project instead.
     /// See `docs/decisions/0730-phone-uploads-go-to-the-private-project.md`.
-    pub(crate) fn label_for_joining(&self, user: &str, project: &ProjectRecord) -> Result<String> {
+    pub(crate) fn label_for_splitting(&self, user: &str, project: &ProjectRecord) -> Result<String> {
         let label = self.available_label(user, project)?;
         let private = self.records.account(user)?.and_then(|stored| stored.record.private_project);
         if let Some(private) = private
             && let Some(drive) = existing(self.drives.open(private))?
             && existing(drive.lookup(NodeId::ROOT, &Name::new(label.as_str())?))?.is_some()
         {
-            return self
-                .available_label(user, &ProjectRecord { name: format!("{label} 2"), ..project.clone() });
+            return self.shared_label(user, project);
         }
         Ok(label)
+    }
+
+    /// Like [`Access::label_for_splitting`], for a user who did not choose the project's name. Also avoids
+    /// the phones' default folders, which do not exist before the first upload.
+    pub(crate) fn label_for_joining(&self, user: &str, project: &ProjectRecord) -> Result<String> {
+        if PHONE_FOLDERS.contains(&project.name.as_str()) {
+            return self.shared_label(user, project);
+        }
+        self.label_for_splitting(user, project)
+    }
+
+    fn shared_label(&self, user: &str, project: &ProjectRecord) -> Result<String> {
+        let name = format!("{} (shared)", project.name);
+        self.available_label(user, &ProjectRecord { name, ..project.clone() })
     }
 
     /// Returns the project with this ID, even if it has been deleted or purged.

@@ -123,13 +123,13 @@ fn each_member_has_their_own_project_names() {
     let (services, _) = services();
     let [ann, ben, cat] = users(&services, ["ann", "ben", "cat"]);
     let own = add_project(&services, &ann, "photos").id;
-    let other = add_project(&services, &ben, "Photos").id;
+    let other = add_project(&services, &ben, "PHOTOS").id;
     assert_eq!(
         set_role(&services, &ben, &other, "ann", Role::Viewer).expect("the member is added").label,
-        "Photos 2"
+        "PHOTOS 2"
     );
-    assert_eq!(names(&services, &ann), ["Photos 2", "photos", "private"]);
-    for (name, id) in [("photos", &own), ("Photos 2", &other), (&own[..], &own), (&other[..], &other)] {
+    assert_eq!(names(&services, &ann), ["PHOTOS 2", "photos", "private"]);
+    for (name, id) in [("photos", &own), ("PHOTOS 2", &other), (&own[..], &own), (&other[..], &other)] {
         assert_eq!(
             &services.access().open_project(&ann, name, ProjectAction::Read).expect("she has access").id,
             id,
@@ -168,7 +168,7 @@ fn each_member_has_their_own_project_names() {
     );
     rename(&current(), "Pictures").expect("only the case differs");
     assert_eq!(names(&services, &ben), ["Pictures", "private"]);
-    assert_eq!(names(&services, &ann), ["Photos 2", "photos", "private"]);
+    assert_eq!(names(&services, &ann), ["PHOTOS 2", "photos", "private"]);
 }
 
 #[test]
@@ -427,4 +427,16 @@ fn add_rejects_unknown_users_and_existing_members() {
     add("ben").expect("he was not a member");
     assert_eq!(error_kind(add("ben")), ErrorKind::Exists);
     assert_eq!(error_kind(add("ann")), ErrorKind::Exists);
+}
+
+#[test]
+fn new_members_never_see_a_project_as_a_phone_folder() {
+    for name in ["Photos", "InstantUpload"] {
+        let (services, _) = services();
+        let [ann, ben] = users(&services, ["ann", "ben"]);
+        let project = add_project(&services, &ben, name).id;
+        set_role(&services, &ben, &project, "ann", Role::Editor).expect("the member is added");
+        assert_eq!(names(&services, &ann), [format!("{name} (shared)").as_str(), "private"]);
+        assert_eq!(names(&services, &ben), [name, "private"]);
+    }
 }

@@ -219,3 +219,14 @@ fn attributes_and_hard_links_are_kept() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn only_the_caller_sees_a_split_as_a_phone_folder() -> Result<()> {
+    let (services, _store, _) = filled_home()?;
+    services.accounts().add_with_hash("ben", Role::Editor, "")?;
+    let request = ProjectSplit { path: "trip".to_owned(), name: Some("Photos".to_owned()) };
+    services.split_project(&Caller::operator("ann"), HOME, &request)?;
+    open(&services, "ann", "Photos")?;
+    open(&services, "ben", "Photos (shared)")?;
+    Ok(())
+}

@@ -285,6 +285,6 @@ fn ios_uploads_stay_private_after_joining_a_project_with_the_same_name() {
     }
     assert_eq!(eve.ok("GET", "/dav/private/Photos/2027/01/b.mov", &[], b"").body, b"video");
 
-    eve.ok("PUT", &format!("{EVE_FILES}/Photos%202/c.jpg"), &[IOS], b"shared");
+    eve.ok("PUT", &format!("{EVE_FILES}/Photos%20%28shared%29/c.jpg"), &[IOS], b"shared");
     assert_eq!(admin.ok("GET", "/dav/Photos/c.jpg", &[], b"").body, b"shared");
 }
