@@ -87,6 +87,7 @@ export function FolderPage(props: { link: GuestLink }) {
     if (entries.length === 1 && entries[0]!.type !== "folder")
       return save(contentUrl(token(), entries[0]!.path));
     if (entries.length === folder.total()) return save(zipUrl());
+    if (props.link.downloads) throw new Error(texts().noSelection);
     const url = `${zipUrl()}=${entries.map((entry) => encodeSegment(entry.name)).join("/")}`;
     if (url.length > MAX_URL_LENGTH) throw new Error(texts().tooMany);
     save(url);

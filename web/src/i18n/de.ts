@@ -1429,6 +1429,7 @@ export const guests: GuestTexts = {
     downloadsLeft: (n) => (n === 1 ? "noch 1 Download" : `noch ${formatNumber(n)} Downloads`),
     download: "Herunterladen",
     downloadAll: "Alle herunterladen",
+    noSelection: "Dieser Link hat ein Download-Limit. Lade eine Datei oder den ganzen Ordner herunter.",
     tooMany: "Das sind zu viele Dateien auf einmal. Wähle weniger aus oder lade alle herunter.",
     empty: "Dieser Ordner ist leer",
     gone: "Dieser Link funktioniert nicht",

@@ -1425,6 +1425,7 @@ export const guests = {
     downloadsLeft: (n: number) => (n === 1 ? "1 download left" : `${formatNumber(n)} downloads left`),
     download: "Download",
     downloadAll: "Download all",
+    noSelection: "This link has a download limit. Download one file or the whole folder.",
     tooMany: "That is too many files at once. Select fewer, or download all of them.",
     empty: "This folder is empty",
     gone: "This link does not work",

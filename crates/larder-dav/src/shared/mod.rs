@@ -60,8 +60,9 @@ pub struct SharedNode {
     pub description: String,
     /// How many more bytes visitors can upload to the folder, or 0 if it accepts no uploads.
     pub upload_bytes_left: u64,
-    /// True if the link serves thumbnails, and the page of a folder shows them.
-    pub shows_thumbnails: bool,
+    /// True if the link allows a limited number of downloads. It then serves no thumbnails, which would each
+    /// count as a download, and no selections, in which any file could be fetched without being counted.
+    pub has_download_limit: bool,
 }
 
 /// The text on a share link's page, other than the file listing.
@@ -119,9 +120,15 @@ impl ShareService {
 
     async fn read(&self, head: request::Parts, shared: SharedNode) -> Result<Response<Body>, Failure> {
         let archive = requested_archive(head.uri.query().unwrap_or_default())?;
+        if shared.has_download_limit && archive.as_ref().is_some_and(|archive| archive.selection.is_some()) {
+            return Err(Error::denied(
+                "this link has a download limit: download one file or the whole folder",
+            )
+            .into());
+        }
         let node = shared.node.clone();
         let form = if shared.upload_bytes_left > 0 { UPLOAD_FORM } else { "" };
-        let audience = if shared.shows_thumbnails { PageAudience::Gallery } else { PageAudience::Visitors };
+        let audience = if shared.has_download_limit { PageAudience::Visitors } else { PageAudience::Gallery };
         let texts =
             PageTexts { name: shared.name.clone(), description: shared.description.clone(), form, audience };
         let call = self.call(head, shared)?;
@@ -216,7 +223,7 @@ fn link_user_name(id: &str) -> String {
 /// thumbnails, because handlers read it only to choose a thumbnail.
 fn redact_secret(uri: &Uri, shared: &SharedNode) -> Uri {
     let mut url = uri.path().replacen(&*shared.secret.to_string_lossy(), &shared.id, 1);
-    if let Some(query) = uri.query().filter(|_| shared.shows_thumbnails) {
+    if let Some(query) = uri.query().filter(|_| !shared.has_download_limit) {
         url = format!("{url}?{query}");
     }
     url.parse().unwrap_or_default()

@@ -13,6 +13,10 @@ const SECRET: &str = "secret";
 
 /// Serves `node` from the drive of `server` through a new share service with no cached state.
 pub(crate) fn share(server: &Server, node: &Node) -> Server {
+    share_with(server, node, false)
+}
+
+fn share_with(server: &Server, node: &Node, has_download_limit: bool) -> Server {
     let settings = DavSettings { prefix: "/s".to_owned(), ..DavSettings::home(0, 0, noise) };
     let service = ShareService::new(settings);
     let drive = server.drive.clone();
@@ -31,7 +35,7 @@ pub(crate) fn share(server: &Server, node: &Node) -> Server {
             account_check: AccountCheck::default(),
             description: "<ann>".to_owned(),
             upload_bytes_left: 0,
-            shows_thumbnails: true,
+            has_download_limit,
         };
         async move { service.show(request.into_parts().0, shared).await }
     })
@@ -330,4 +334,12 @@ fn archive_of_a_selection_stays_inside_the_folder() {
     for (names, status) in [("..", 400), ("..%2Foutside", 400), ("", 400), ("%", 400), ("up", 404)] {
         assert_eq!(share_server.get(&format!("/s/secret?zip={names}")).status, status, "{names}");
     }
+}
+
+#[test]
+fn link_with_a_download_limit_rejects_selections() {
+    let server = server();
+    let share_server = share_with(&server, &server.node("d"), true);
+    assert_eq!(share_server.get("/s/secret/sub?zip=small/large").status, 403);
+    assert_eq!(share_server.get("/s/secret/sub?zip").status, 200);
 }

@@ -201,9 +201,7 @@ impl Shares {
             account_check,
             description: describe_link(&link, &sender),
             upload_bytes_left,
-            // Links with a download limit show no thumbnails, because each thumbnail would count as a
-            // download.
-            shows_thumbnails: link.downloads_left.is_none(),
+            has_download_limit: link.downloads_left.is_some(),
         };
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         if !link.kind.allows_upload() || (link.kind.allows_read() && is_read) {
