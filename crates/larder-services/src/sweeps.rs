@@ -43,6 +43,7 @@ impl Services {
             self.logins.sweep_expired_sessions(),
             self.shares.remove_expired().map(drop),
             self.uploads.remove_expired(),
+            self.uploads.remove_for_closed_links(),
             self.schedules.reschedule_all(),
             self.transfers.sweep_expired(),
             self.finish_user_removals(),

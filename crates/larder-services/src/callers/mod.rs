@@ -101,7 +101,7 @@ impl Caller {
     /// member of any project, because user names cannot contain spaces.
     pub fn guest(link: Arc<ShareLink>) -> Self {
         Self {
-            user: format!("link {}", link.id),
+            user: format!("{}{}", ShareLink::GUEST_PREFIX, link.id),
             server_role: ServerRole::User,
             scopes: Scopes::Read,
             only_project: Some(link.project),

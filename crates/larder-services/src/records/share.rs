@@ -62,6 +62,8 @@ pub struct ShareLink {
 }
 
 impl ShareLink {
+    /// The start of the user name of a link's guests, which continues with the link's ID.
+    pub(crate) const GUEST_PREFIX: &str = "link ";
     /// The index of share links by project and creator.
     pub(crate) const BY_CREATOR: u8 = 0;
 

@@ -156,9 +156,9 @@ impl Upload {
     }
 
     /// Returns the quota reserved until the file is published. For a concatenated file, the partial uploads
-    /// hold the reservation. Guests reserve nothing, so that they cannot block members' uploads.
+    /// hold the reservation.
     pub(crate) fn reserved_bytes(&self) -> u64 {
-        if self.partial_ids.is_empty() && !self.is_from_guest { self.size_bytes } else { 0 }
+        if self.partial_ids.is_empty() { self.size_bytes } else { 0 }
     }
 
     /// Returns the lookup key of the numbered upload that `user` has named `name`.

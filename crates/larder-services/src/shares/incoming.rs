@@ -36,11 +36,11 @@ pub(super) struct Received {
 }
 
 impl ShareLinks {
-    /// Checks that a link and its project have room for a resumable upload, and counts the upload's record.
+    /// Checks that a link has room for a resumable upload.
     ///
     /// # Errors
     /// `Denied` if the link accepts no more files; `TooLarge` if the file exceeds the bytes that the link has
-    /// left; `QuotaExceeded`; errors from [`ShareLinks::open_for_upload`].
+    /// left; errors from [`ShareLinks::open_for_upload`].
     pub(crate) fn admit_upload(&self, link: &ShareLink, size_bytes: u64) -> Result<()> {
         let target = self.open_for_upload(link)?;
         if target.upload_bytes_left == 0 {
@@ -49,8 +49,7 @@ impl ShareLinks {
         if size_bytes > target.upload_bytes_left {
             return Err(over_upload_limit());
         }
-        target.drive.quota().check_room(size_bytes)?;
-        self.count_record(link)
+        Ok(())
     }
 
     /// Counts a resumable upload, or a part of one, that a link is about to record.

@@ -7,7 +7,7 @@ use crate::callers::Caller;
 use crate::passwords::verify_password;
 use crate::records::{LinkVisits, Precondition, RecordChanges, ShareLink, Versioned};
 use crate::{id_offset, retry};
-use larder_core::{Error, ErrorCode, Name, Node, NodeId, Result};
+use larder_core::{Error, ErrorCode, Name, Node, NodeId, ProjectNumber, Result, existing};
 use larder_drive::desktop_trash::is_trash_name;
 use larder_drive::{Drive, is_in_tree, is_purged};
 use larder_store::Durability;
@@ -83,6 +83,14 @@ impl ShareLinks {
     pub(crate) fn open_for_upload(&self, link: &ShareLink) -> Result<ShareTarget> {
         let current = self.live_share(&link.key)?.filter(|current| current.kind.allows_upload());
         self.open(&current.ok_or_else(unknown_link)?)
+    }
+
+    /// Returns true if the link with this ID still accepts uploads to `project`.
+    pub(crate) fn accepts_uploads(&self, id: &str, project: ProjectNumber) -> Result<bool> {
+        let found: Option<Versioned<ShareLink>> =
+            self.records.find_in(Some(ShareLink::BY_ID), id.as_bytes())?;
+        let Some(Versioned { record: link, .. }) = found else { return Ok(false) };
+        Ok(link.project == project && existing(self.open_for_upload(&link))?.is_some())
     }
 
     /// Repeats the permission check during a long request. Returns true if the link still exists and its

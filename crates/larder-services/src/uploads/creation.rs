@@ -122,7 +122,13 @@ impl Uploads {
         let upload = self.new_record(caller, link.project, spec)?;
         let open_counter = self.make_room_for_upload(caller, &[])?;
         self.shares.admit_upload(link, upload.size_bytes)?;
+        let reserved_counter = self.records.guard(&reservation_guard_name(&upload))?;
+        let open_bytes = reserved_counter.record.count.saturating_add(upload.reserved_bytes());
+        let drive = self.drives.open(link.project)?;
+        self.make_room_in_quota(&drive, &upload, open_bytes)?;
+        self.shares.count_record(link)?;
         let mut changes = RecordChanges::default();
+        changes.set_count(&reserved_counter, open_bytes);
         changes.set_count(&open_counter, open_counter.record.count + 1);
         changes.put(&upload, Precondition::Absent);
         Ok(Prepared { value: upload, changes, records: self.records.clone() })
@@ -183,7 +189,7 @@ impl Uploads {
         changes.require_unchanged(&account);
         changes.require_unchanged(&member);
         let open_counter = self.make_room_for_upload(caller, partial_ids)?;
-        let reserved_counter = self.records.guard(&reservation_guard_name(project.number))?;
+        let reserved_counter = self.records.guard(&reservation_guard_name(&upload))?;
         // A partial upload does not replace a file.
         let replaced_bytes =
             if upload.is_partial { 0 } else { replaced_bytes(&project.drive, &upload.path)? };

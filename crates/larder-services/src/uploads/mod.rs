@@ -375,9 +375,11 @@ fn count_guard_name(user: &str) -> String {
     format!("uploads/{user}")
 }
 
-/// Returns the name of the guard record that holds the total size of the open uploads in `project`.
-fn reservation_guard_name(project: ProjectNumber) -> String {
-    format!("upload-bytes/{project}")
+/// Returns the name of the guard record that holds the total size of the open uploads in the project of
+/// `upload`. Guests have a separate total, so that they cannot block members' uploads.
+fn reservation_guard_name(upload: &Upload) -> String {
+    let prefix = if upload.is_from_guest { "guest-" } else { "" };
+    format!("{prefix}upload-bytes/{}", upload.project)
 }
 
 fn not_a_partial_upload(id: &str) -> Error {

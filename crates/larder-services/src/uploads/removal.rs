@@ -4,7 +4,8 @@
 use super::{PART_BATCH_SIZE, Uploads, count_guard_name, reservation_guard_name};
 use crate::callers::Caller;
 use crate::records::{
-    Precondition, Receipt, RecordChanges, Records, Stored, Upload, UploadPart, UploadState, Versioned,
+    Precondition, Receipt, RecordChanges, Records, ShareLink, Stored, Upload, UploadPart, UploadState,
+    Versioned,
 };
 use crate::retry;
 use larder_core::{ErrorKind, ProjectNumber, Result, Timestamp};
@@ -32,6 +33,18 @@ impl Uploads {
     pub(crate) fn remove_expired(&self) -> Result<()> {
         let now = self.home.retention().accepted_now();
         self.remove_uploads(Upload::BY_EXPIRY, &self.records.before_now(), |upload| upload.expires_at < now)
+    }
+
+    /// Removes the unfinished uploads of share links that no longer accept them.
+    ///
+    /// # Errors
+    /// As for [`Uploads::remove_expired`]. An upload is kept if its link cannot be read.
+    pub(crate) fn remove_for_closed_links(&self) -> Result<()> {
+        let range = RecordRange::StartsWith(ShareLink::GUEST_PREFIX.as_bytes().to_vec());
+        self.remove_uploads(Upload::BY_LAST_USE, &range, |upload| {
+            let id = upload.user.strip_prefix(ShareLink::GUEST_PREFIX);
+            id.is_some_and(|id| matches!(self.shares.accepts_uploads(id, upload.project), Ok(false)))
+        })
     }
 
     /// Removes a user's uploads to one project, or to all projects.
@@ -106,7 +119,7 @@ impl Uploads {
     pub(super) fn release(&self, changes: &mut RecordChanges, upload: &Upload) -> Result<()> {
         let open_counter = self.records.guard(&count_guard_name(&upload.user))?;
         changes.set_count(&open_counter, open_counter.record.count.saturating_sub(1));
-        let reserved_counter = self.records.guard(&reservation_guard_name(upload.project))?;
+        let reserved_counter = self.records.guard(&reservation_guard_name(upload))?;
         changes.set_count(
             &reserved_counter,
             reserved_counter.record.count.saturating_sub(upload.reserved_bytes()),

@@ -2,10 +2,12 @@
 //!
 //! Every open upload reserves its file size, even if its client never returns. Inactive uploads are therefore
 //! evicted to make room for new ones. As few as possible are evicted, and none if the file would still not
-//! fit.
+//! fit. Guests compete only with other guests, and members with other members.
 
 use super::{Uploads, reservation_guard_name};
-use crate::records::{MemberRecord, Precondition, RecordChanges, Upload, Versioned, project_range};
+use crate::records::{
+    MemberRecord, Precondition, RecordChanges, ShareLink, Upload, Versioned, project_range,
+};
 use larder_core::{Error, Result};
 use larder_drive::{Drive, QuotaExcess};
 use larder_store::Durability;
@@ -29,7 +31,7 @@ impl Uploads {
         if growth_bytes == 0 {
             return Ok(());
         }
-        let reserved_counter = self.records.guard(&reservation_guard_name(before.project))?;
+        let reserved_counter = self.records.guard(&reservation_guard_name(&before))?;
         let open_bytes = reserved_counter.record.count.saturating_add(growth_bytes);
         self.make_room_in_quota(drive, &before, open_bytes)?;
         let mut changes = RecordChanges::default();
@@ -49,7 +51,7 @@ impl Uploads {
         let Some(QuotaExcess { bytes, rejection }) = drive.quota().excess(open_bytes)? else { return Ok(()) };
         // If the excess is larger than all reservations together, eviction cannot help, so skip scanning
         // every member's uploads. This is the usual case, because the quota is mostly filled by files.
-        if bytes > self.records.guard(&reservation_guard_name(incoming.project))?.record.count {
+        if bytes > self.records.guard(&reservation_guard_name(incoming))?.record.count {
             return Err(rejection);
         }
         let evicted = select_for_eviction(self.idle_uploads(incoming)?, bytes).ok_or(rejection)?;
@@ -61,14 +63,24 @@ impl Uploads {
 
     /// Returns the uploads that may be evicted for `incoming`, least recently used first.
     fn idle_uploads(&self, incoming: &Upload) -> Result<Vec<Upload>> {
+        let mut prefixes = Vec::new();
+        if incoming.is_from_guest {
+            prefixes.push(ShareLink::GUEST_PREFIX.as_bytes().to_vec());
+        } else {
+            for member in self.records.all::<MemberRecord>(None, &project_range(incoming.project))? {
+                prefixes.push(Upload::user_prefix(&member.record.user));
+            }
+        }
         let mut uploads: Vec<Upload> = Vec::new();
-        for member in
-            self.records.scan::<MemberRecord>(None, project_range(incoming.project), MAX_RECORDS_PER_PAGE)
-        {
-            let range = RecordRange::StartsWith(Upload::user_prefix(&member?.record.user));
-            let open: Vec<Versioned<Upload>> = self.records.all(Some(Upload::BY_LAST_USE), &range)?;
-            let open = open.into_iter().map(|stored| stored.record);
-            uploads.extend(open.filter(|upload| upload.project == incoming.project));
+        for prefix in prefixes {
+            let range = RecordRange::StartsWith(prefix);
+            for stored in self.records.scan::<Upload>(Some(Upload::BY_LAST_USE), range, MAX_RECORDS_PER_PAGE)
+            {
+                let upload = stored?.record;
+                if upload.project == incoming.project {
+                    uploads.push(upload);
+                }
+            }
         }
         let (active, mut idle): (Vec<Upload>, Vec<Upload>) =
             uploads.into_iter().partition(|upload| self.is_active(upload));

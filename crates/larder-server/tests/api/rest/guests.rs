@@ -136,3 +136,21 @@ fn many_guests_upload_at_once() {
     assert_eq!(append(&world, &guest, &urls[0], 0, b"x").status, 204);
     assert_eq!(start(&world, &guest, "a", 1).status, 201);
 }
+
+#[test]
+fn links_share_the_remaining_quota_until_they_are_revoked() {
+    let world = World::new();
+    ok(&world, &Caller::operator(""), "PATCH /api/projects/home", json!({ "quota": 4321 }));
+    let [revoked, other] = [(); 2].map(|()| guest(&world, json!({ "path": "", "kind": "upload" })));
+    upload_url(&world, &revoked, "a", 4000);
+    let kept = upload_url(&world, &other, "b", 1);
+    let line = format!("DELETE {SHARES}/{}", revoked.link().expect("it is a guest").id);
+    assert_eq!(start(&world, &other, "c", 4000).json()["code"], "quota-exceeded");
+
+    assert_eq!(status(&world, &caller(&world, "ann"), &line), 204);
+    world.services.sweep().expect("the sweep succeeds");
+    let counter = world.services.records().guard(&format!("uploads/{}", revoked.user));
+    assert_eq!(counter.expect("it is readable").record.count, 0);
+    assert_eq!(offset(&world, &other, &kept), (200, Some(0)));
+    assert_eq!(start(&world, &other, "c", 4000).status, 201);
+}
