@@ -30,12 +30,6 @@ use direct::DirectUrls;
 use larder_api_common::Api;
 use login_flow::LoginFlows;
 use std::sync::Arc;
-use tokio::sync::Semaphore;
-
-/// The maximum number of push sockets whose clients have not logged in yet. They need their own limit,
-/// because the connection pool never closes a WebSocket to make room. A rejected client polls, and retries
-/// later.
-const MAX_ANONYMOUS_SOCKETS: usize = 32;
 
 /// The state for Nextcloud requests other than WebDAV.
 #[derive(Clone)]
@@ -50,13 +44,19 @@ pub struct NextcloudPages {
     pub logins: Arc<LoginFlows>,
     /// The URLs from which media players stream files.
     pub direct_urls: Arc<DirectUrls>,
-    anonymous_sockets: Arc<Semaphore>,
+    anonymous_sockets: Arc<push::AnonymousSockets>,
 }
 
 impl NextcloudPages {
     /// Creates the state, with no pending logins or direct URLs.
     pub fn new(auth: Arc<Auth>, api: Api, guard: Arc<RequestGuard>) -> Self {
-        let anonymous_sockets = Arc::new(Semaphore::new(MAX_ANONYMOUS_SOCKETS));
-        Self { auth, api, guard, logins: Arc::default(), direct_urls: Arc::default(), anonymous_sockets }
+        Self {
+            auth,
+            api,
+            guard,
+            logins: Arc::default(),
+            direct_urls: Arc::default(),
+            anonymous_sockets: Arc::default(),
+        }
     }
 }

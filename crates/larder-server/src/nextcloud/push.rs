@@ -5,6 +5,7 @@
 //! Sources: nextcloud/notify_push, `DEVELOPING.md`; nextcloud/desktop, `pushnotifications.cpp`.
 
 use super::NextcloudPages;
+use crate::auth::login_limiter::network;
 use crate::auth::rejection::{Rejection, rejection_response};
 use crate::auth::sender;
 use crate::connection_account::ConnectionAccount;
@@ -23,7 +24,9 @@ use larder_api_common::notifications::{
 };
 use larder_core::{Error, Name, ProjectNumber, Result, Role};
 use larder_services::{Caller, ProjectAction};
+use parking_lot::Mutex;
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -39,6 +42,33 @@ pub(crate) const PATH: &str = "/push/ws";
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The minimum interval between two notifications, each of which makes the client run a sync.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
+/// The maximum number of push sockets whose clients have not logged in yet. They need their own limit:
+/// the connection pool never closes a WebSocket to make room. A rejected client polls, and retries later.
+const MAX_ANONYMOUS_SOCKETS: usize = 32;
+/// How many of these sockets can come from one network.
+const MAX_ANONYMOUS_PER_NETWORK: usize = 8;
+
+/// Limits the sockets whose clients have not logged in yet.
+#[derive(Default)]
+pub(super) struct AnonymousSockets {
+    /// The network of each socket. An entry counts for as long as its socket holds a clone of it.
+    permits: Mutex<Vec<Arc<IpAddr>>>,
+}
+
+impl AnonymousSockets {
+    /// Returns a permit that is released when dropped, or `None` if a limit has been reached.
+    fn try_acquire(&self, address: IpAddr) -> Option<Arc<IpAddr>> {
+        let permit = Arc::new(network(address));
+        let mut permits = self.permits.lock();
+        permits.retain(|held| Arc::strong_count(held) > 1);
+        let from_network = permits.iter().filter(|held| **held == permit).count();
+        if permits.len() >= MAX_ANONYMOUS_SOCKETS || from_network >= MAX_ANONYMOUS_PER_NETWORK {
+            return None;
+        }
+        permits.push(permit.clone());
+        Some(permit)
+    }
+}
 
 /// Handles the WebSocket handshake.
 pub(crate) async fn open(
@@ -53,7 +83,7 @@ pub(crate) async fn open(
         Ok(upgrade) => upgrade,
         Err(failure) => return failure.into_response().map(Body::new),
     };
-    let Ok(permit) = pages.anonymous_sockets.clone().try_acquire_owned() else {
+    let Some(permit) = pages.anonymous_sockets.try_acquire(client.address) else {
         return rejection_response(&Rejection::Busy);
     };
     let api = pages.api.clone();
@@ -191,5 +221,22 @@ async fn follow(mut listener: Listener, changed: Arc<Notify>) {
         if event.notifications.is_some() {
             changed.notify_one();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_network_cannot_take_all_permits() {
+        let sockets = AnonymousSockets::default();
+        let take_all = |number: u8| -> Vec<_> {
+            (0..40).filter_map(|_| sockets.try_acquire(IpAddr::from([number, 0, 0, 1]))).collect()
+        };
+        let held = [1, 2, 3, 4, 5].map(take_all);
+        assert_eq!(held.each_ref().map(Vec::len), [8, 8, 8, 8, 0]);
+        drop(held);
+        assert_eq!(take_all(1).len(), 8);
     }
 }
