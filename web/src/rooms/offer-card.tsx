@@ -213,7 +213,6 @@ function MissingFiles(props: { offer: Transfer }) {
         <p role="status">{texts().otherTab}</p>
       </Match>
       <Match when={isInOtherTab() === false}>
-        {" "}
         <div class="banner wrap">
           <span class="grow" role="status">
             {texts().retry}

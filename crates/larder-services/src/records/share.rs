@@ -66,6 +66,8 @@ impl ShareLink {
     pub(crate) const GUEST_PREFIX: &str = "link ";
     /// The index of share links by project and creator.
     pub(crate) const BY_CREATOR: u8 = 0;
+    /// The index of share links by ID.
+    pub(crate) const BY_ID: u8 = 1;
 
     /// Returns the node that the link leads to in its project's catalog. A one-time link keeps its first
     /// node.
@@ -76,8 +78,6 @@ impl ShareLink {
             documents::current_node(catalog, self.node)
         }
     }
-    /// The index of share links by ID.
-    pub(crate) const BY_ID: u8 = 1;
 
     /// Returns the key of the link with this secret, or `None` if the secret is malformed. Secrets have the
     /// same format as tokens.
