@@ -1,1 +1,0 @@
-import{pn as e,vn as t}from"./index-DQB93Jc8.js";/* empty css             */var n=t(`<span class="avatar compact"aria-hidden=true>`);function r(t){return(()=>{var r=n();return e(r,()=>t.user.slice(0,2).toUpperCase()),r})()}export{r as t};

@@ -1,1 +1,0 @@
-function e(e){return e.state===`ready`||e.state===`refreshing`?e.latest:void 0}export{e as t};

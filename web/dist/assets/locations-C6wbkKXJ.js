@@ -1,1 +1,0 @@
-import{Vt as e,X as t,dt as n,mt as r,rn as i,tn as a}from"./index-DQB93Jc8.js";function o(t){return e(t.project)?.name??t.project}function s(e){let t=n(r(e.path)).split(`/`).filter(Boolean);return[o(e),...t].join(` › `)}function c(e){e.type===`folder`?i(a(o(e),e.path)):t(a(o(e),r(e.path)),e.name)}function l(e){i(a(o(e),r(e.path)))}export{c as n,l as r,s as t};

@@ -1,1 +1,0 @@
-import{Ft as e,Gt as t,kn as n}from"./index-DQB93Jc8.js";import{n as r,t as i}from"./collection-page-mpsoOIIq.js";var a=()=>e().recent.page,o=200;function s(){let e=r(()=>o,()=>t.get(`/api/recent`,{query:{limit:o}}));return n(i,{collection:e,get title(){return a().title},get empty(){return{title:a().empty,text:a().emptyHint}}})}export{s as default};

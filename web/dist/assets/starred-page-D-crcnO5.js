@@ -1,1 +1,0 @@
-import{Ft as e,R as t,jn as n,kn as r,z as i}from"./index-DQB93Jc8.js";import{n as a,t as o}from"./collection-page-mpsoOIIq.js";var s=()=>e().starred.page;function c(){let e=n(i),c=a(()=>e(),async()=>({items:await t(),total:null}));return r(o,{collection:c,get title(){return s().title},get empty(){return{title:s().empty,text:s().emptyHint}}})}export{c as default};
