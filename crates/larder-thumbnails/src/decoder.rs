@@ -1,8 +1,9 @@
 //! The entry point of the child process that decodes an image.
 
-use crate::process::{CANNOT_START, PROCESS_NAME, UPRIGHT};
+use crate::process::{CANNOT_START, EMBEDDED, PROCESS_NAME, UPRIGHT};
 use crate::tool::ExternalTool;
 use crate::{ThumbnailSize, render, sandbox};
+use std::ffi::OsStr;
 use std::io::{self, Read, Write};
 use std::process::ExitCode;
 
@@ -20,18 +21,23 @@ pub fn decoder() -> Option<ExitCode> {
         return Some(CANNOT_START.into());
     }
     let size = task.to_str().and_then(|text| text.parse().ok()).and_then(ThumbnailSize::from_pixels);
-    let is_upright = arguments.next().is_some_and(|argument| argument == UPRIGHT);
-    Some(size.and_then(|size| thumbnail_from_stdin(size, is_upright).ok()).unwrap_or(CANNOT_START.into()))
+    let option = arguments.next().unwrap_or_default();
+    Some(size.and_then(|size| thumbnail_from_stdin(size, &option).ok()).unwrap_or(CANNOT_START.into()))
 }
 
 /// Returns `ExitCode::FAILURE` if the content cannot be decoded, and an error if the machine is at fault.
-fn thumbnail_from_stdin(size: ThumbnailSize, is_upright: bool) -> io::Result<ExitCode> {
+fn thumbnail_from_stdin(size: ThumbnailSize, option: &OsStr) -> io::Result<ExitCode> {
     // Lower the priority, because other work matters more.
     let _ = rustix::process::nice(10);
     let mut content = Vec::new();
     io::stdin().lock().read_to_end(&mut content)?;
     sandbox::enter_for_decoder()?;
-    let Ok(thumbnail) = render::thumbnail(&content, size, is_upright) else { return Ok(ExitCode::FAILURE) };
+    let rendered = if option == EMBEDDED {
+        render::embedded_thumbnail(&content, size)
+    } else {
+        render::thumbnail(&content, size, option == UPRIGHT)
+    };
+    let Ok(thumbnail) = rendered else { return Ok(ExitCode::FAILURE) };
     io::stdout().write_all(&thumbnail)?;
     Ok(ExitCode::SUCCESS)
 }

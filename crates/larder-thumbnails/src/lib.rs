@@ -152,7 +152,7 @@ pub fn self_test() -> Result<()> {
     const ONE_PIXEL_GIF: &[u8] =
         b"GIF89a\x01\0\x01\0\x80\0\0\0\0\0\xff\xff\xff,\0\0\0\0\x01\0\x01\0\0\x02\x02\x44\x01\0;";
     let thumbnail =
-        process::generate(ThumbnailSize::Row, false, |input| process::write(ONE_PIXEL_GIF, input))?;
+        process::generate(ThumbnailSize::Row, None, |input| process::write(ONE_PIXEL_GIF, input))?;
     thumbnail.map(drop).ok_or_else(|| Error::unavailable("the thumbnail decoder failed on a valid image"))
 }
 
@@ -227,10 +227,16 @@ impl Thumbnails {
         let thumbnail = {
             let _permit = self.cpus.acquire(user)?;
             if is_image {
-                process::generate(size, false, |input| process::send(content, input))?
+                let generate =
+                    |option| process::generate(size, option, |input| process::send(content, input));
+                match generate(None)? {
+                    // This takes a second process, because running out of memory aborts the first.
+                    None if render::is_jpeg(&first_bytes) => generate(Some(process::EMBEDDED))?,
+                    thumbnail => thumbnail,
+                }
             } else if let Some(image) = tool::extract_image(&tools, content)? {
                 // Tools rotate the pixels, but heif-thumbnailer also copies the Exif orientation.
-                process::generate(size, true, |input| process::write(&image, input))?
+                process::generate(size, Some(process::UPRIGHT), |input| process::write(&image, input))?
             } else {
                 None
             }

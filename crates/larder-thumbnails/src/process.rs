@@ -15,6 +15,8 @@ use std::time::Duration;
 pub(crate) const PROCESS_NAME: &str = "larder-thumbnail";
 /// The argument after the size that tells the child process to ignore the image's orientation.
 pub(crate) const UPRIGHT: &str = "upright";
+/// The argument after the size that tells the child process to decode the thumbnail in a JPEG's Exif data.
+pub(crate) const EMBEDDED: &str = "embedded";
 /// The exit status of a child process that cannot enter its sandbox or execute its tool. The dynamic linker
 /// uses the same status for a missing library.
 pub(crate) const CANNOT_START: u8 = 127;
@@ -44,18 +46,18 @@ pub(crate) fn command(task: &str) -> Command {
     command
 }
 
-/// Returns a thumbnail of the image that `write_input` writes, or `None` if the image cannot be decoded. If
-/// `is_upright` is true, the orientation in the image's metadata is ignored.
+/// Returns a thumbnail of the image that `write_input` writes, or `None` if the image cannot be decoded.
+/// `option` is [`UPRIGHT`] or [`EMBEDDED`].
 ///
 /// # Errors
 /// Errors from `write_input` and [`collect_output`].
 pub(crate) fn generate(
     size: ThumbnailSize,
-    is_upright: bool,
+    option: Option<&str>,
     write_input: impl FnOnce(&mut dyn Write) -> Result<()>,
 ) -> Result<Option<Vec<u8>>> {
     let mut command = command(&size.pixels().to_string());
-    let started = command.args(is_upright.then_some(UPRIGHT)).stdin(Stdio::piped()).spawn();
+    let started = command.args(option).stdin(Stdio::piped()).spawn();
     let mut decoder = DecoderProcess(started.map_err(|e| Error::io("making a thumbnail", e))?);
     let mut input = decoder.0.stdin.take().expect("stdin is piped");
     write_input(&mut input)?;

@@ -4,7 +4,8 @@ use crate::ThumbnailSize;
 use image::codecs::jpeg::JpegEncoder;
 use image::metadata::Orientation;
 use image::{
-    DynamicImage, GenericImageView, GrayImage, ImageDecoder, ImageEncoder, ImageFormat, ImageReader, RgbImage,
+    DynamicImage, GenericImageView, GrayAlphaImage, GrayImage, ImageDecoder, ImageEncoder, ImageFormat,
+    ImageReader, RgbImage, RgbaImage,
 };
 use jpeg_decoder::PixelFormat;
 use std::error::Error;
@@ -15,6 +16,10 @@ const QUALITY: u8 = 80;
 /// The maximum size of a color profile that is copied to the thumbnail, in bytes. Profiles from phones are
 /// about 600 bytes.
 const MAX_PROFILE_BYTES: usize = 4096;
+/// The decoded size above which a PNG is read row by row, in bytes.
+const MAX_WHOLE_PNG_BYTES: u64 = 64 << 20;
+/// The maximum number of rows and of columns that are kept of such a PNG. They take up to 64 MiB.
+const MAX_SAMPLED_SIDE: u32 = 4096;
 
 /// A decoded image.
 struct DecodedImage {
@@ -30,6 +35,11 @@ pub(crate) fn is_supported(first_bytes: &[u8]) -> bool {
     image::guess_format(first_bytes).is_ok_and(|format| supported.contains(&format))
 }
 
+/// Returns true if content starting with these bytes looks like a JPEG.
+pub(crate) fn is_jpeg(first_bytes: &[u8]) -> bool {
+    first_bytes.starts_with(b"\xff\xd8\xff")
+}
+
 /// Scales an image so that its longer side is at most `size`, rotates it upright, and encodes it as JPEG or
 /// PNG. If `is_upright` is true, the orientation in the metadata is ignored.
 pub(crate) fn thumbnail(
@@ -37,22 +47,37 @@ pub(crate) fn thumbnail(
     size: ThumbnailSize,
     is_upright: bool,
 ) -> Result<Vec<u8>, Box<dyn Error>> {
-    let is_jpeg = image::guess_format(content)? == ImageFormat::Jpeg;
-    let DecodedImage { pixels, orientation, profile } = if is_jpeg {
+    let mut image = if is_jpeg(content) {
         // The second decoder is slower, but tolerates more flaws.
         decode_jpeg(content, size).or_else(|_| decode_other(content))?
     } else {
         decode_other(content)?
     };
+    if is_upright {
+        image.orientation = Orientation::NoTransforms;
+    }
+    scale_and_encode(image, size)
+}
+
+/// Like [`thumbnail`], but decodes only the small copy in a JPEG's Exif data, typically 160 pixels wide.
+pub(crate) fn embedded_thumbnail(content: &[u8], size: ThumbnailSize) -> Result<Vec<u8>, Box<dyn Error>> {
+    let mut decoder = jpeg_decoder::Decoder::new(content);
+    decoder.read_info()?;
+    let exif = decoder.exif_data().ok_or("no Exif data")?;
+    let start = exif.windows(3).rposition(is_jpeg).ok_or("no embedded thumbnail")?;
+    let orientation = read_orientation(Some(exif), decoder.xmp_data());
+    scale_and_encode(DecodedImage { orientation, ..decode_jpeg(&exif[start..], size)? }, size)
+}
+
+fn scale_and_encode(image: DecodedImage, size: ThumbnailSize) -> Result<Vec<u8>, Box<dyn Error>> {
+    let DecodedImage { pixels, orientation, profile } = image;
     let max_pixels = size.pixels();
     let mut thumbnail = if pixels.width().max(pixels.height()) > max_pixels {
         pixels.thumbnail(max_pixels, max_pixels)
     } else {
         pixels
     };
-    if !is_upright {
-        thumbnail.apply_orientation(orientation);
-    }
+    thumbnail.apply_orientation(orientation);
     let mut encoded = Vec::new();
     if thumbnail.color().has_alpha() && thumbnail.pixels().any(|(_, _, color)| color.0[3] < u8::MAX) {
         thumbnail.into_rgba8().write_to(&mut Cursor::new(&mut encoded), ImageFormat::Png)?;
@@ -120,13 +145,45 @@ fn decode_other(content: &[u8]) -> Result<DecodedImage, Box<dyn Error>> {
     let [exif, xmp] = [decoder.exif_metadata(), decoder.xmp_metadata()].map(Result::unwrap_or_default);
     let orientation = read_orientation(exif.as_deref(), xmp.as_deref());
     let profile = decoder.icc_profile()?;
+    if decoder.total_bytes() > MAX_WHOLE_PNG_BYTES
+        && let Some(pixels) = sample_png(content, MAX_SAMPLED_SIDE)
+    {
+        return Ok(DecodedImage { pixels, orientation, profile });
+    }
     Ok(DecodedImage { pixels: DynamicImage::from_decoder(decoder)?, orientation, profile })
+}
+
+/// Decodes a PNG row by row, and keeps at most `max_side` evenly spaced rows and columns. Returns `None` if
+/// the content is not a valid PNG, or is interlaced.
+fn sample_png(content: &[u8], max_side: u32) -> Option<DynamicImage> {
+    let mut decoder = png::Decoder::new(Cursor::new(content));
+    decoder.set_transformations(png::Transformations::normalize_to_color8());
+    let mut reader = decoder.read_info().ok().filter(|reader| !reader.info().interlaced)?;
+    let (full_width, full_height) = reader.info().size();
+    let step = full_width.max(full_height).div_ceil(max_side);
+    let (width, height) = (full_width.div_ceil(step), full_height.div_ceil(step));
+    let channels = reader.output_color_type().0.samples();
+    let mut bytes = Vec::with_capacity((width * height) as usize * channels);
+    for y in 0..full_height {
+        let row = reader.next_row().ok()??;
+        if y % step == 0 {
+            for pixel in row.data().chunks_exact(channels).step_by(step as usize) {
+                bytes.extend_from_slice(pixel);
+            }
+        }
+    }
+    match channels {
+        1 => GrayImage::from_raw(width, height, bytes).map(DynamicImage::from),
+        2 => GrayAlphaImage::from_raw(width, height, bytes).map(DynamicImage::from),
+        3 => RgbImage::from_raw(width, height, bytes).map(DynamicImage::from),
+        _ => RgbaImage::from_raw(width, height, bytes).map(DynamicImage::from),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use image::{Rgba, RgbaImage};
+    use image::Rgba;
 
     /// Returns an image whose left half is red and whose right half is blue.
     fn two_color_image(width: u32, height: u32, alpha: u8) -> RgbaImage {
@@ -155,6 +212,13 @@ mod tests {
         for xmp in ["<a tiff:Orientation='6'/>", "<tiff:Orientation>6</tiff:Orientation>"] {
             assert_eq!(read_orientation(None, Some(xmp.as_bytes())), Orientation::Rotate90);
         }
+    }
+
+    #[test]
+    fn a_sampled_png_keeps_its_colors_and_transparency() {
+        let source = DynamicImage::from(two_color_image(59, 40, 100)).into_rgba16();
+        let sampled = sample_png(&encoded(&source.into(), ImageFormat::Png), 20);
+        assert_eq!(sampled, Some(two_color_image(20, 14, 100).into()));
     }
 
     #[test]

@@ -36,6 +36,14 @@ for name in allowed:
 assert seccomp.seccomp_load(context) == 0
 os.execv(binary, ['larder-thumbnail', task])
 "#;
+/// Writes a transparent PNG of 72 megapixels to the path in its argument.
+const WRITE_LARGE_PNG: &str = r"
+import struct, sys, zlib
+def chunk(data): return struct.pack('>I', len(data) - 4) + data + struct.pack('>I', zlib.crc32(data))
+header = b'IHDR' + struct.pack('>IIBB3x', 36000, 2000, 8, 6)
+rows = b'IDAT' + zlib.compress(bytes((1 + 36000 * 4) * 2000), 1)
+open(sys.argv[1], 'wb').write(b'\x89PNG\r\n\x1a\n' + chunk(header) + chunk(rows) + chunk(b'IEND'))
+";
 /// The JPEG magic number.
 const JPEG_MAGIC: &[u8] = b"\xff\xd8\xff";
 
@@ -67,6 +75,30 @@ fn thumbnails_are_cacheable_jpegs() {
     ] {
         assert_eq!(get(path).status, status, "{path}");
     }
+}
+
+#[test]
+fn images_that_exceed_the_memory_limit_have_thumbnails() {
+    if let Some(reason) = missing_requirement(false, &["python3"]) {
+        return skip(&reason);
+    }
+    let env = TestEnv::new();
+    let server = env.start();
+    let thumbnail = |content: &[u8]| {
+        server.client().ok("PUT", "/dav/home/image", &[], content);
+        server.client().ok("GET", "/dav/home/image?thumb=64", &[], b"").body
+    };
+    let path = env.path("a.png").display().to_string();
+    process::ok("python3", &["-c", WRITE_LARGE_PNG, &path], TIMEOUT_S);
+    assert!(thumbnail(&std::fs::read(path).expect("the file was written")).starts_with(b"\x89PNG"));
+
+    let small = thumbnail(GIF);
+    let length = (small.len() as u16 + 8).to_be_bytes();
+    // The frame and scan headers of a progressive 4:4:4 JPEG of 8192 by 8192 pixels. Source: T.81 § B.2.
+    let frame = b"\xff\xc2\0\x11\x08\x20\0\x20\0\x03\x01\x11\0\x02\x11\0\x03\x11\0";
+    let scan = b"\xff\xda\0\x08\x01\x01\0\0\0\0";
+    let large = [JPEG_MAGIC, b"\xe1", &length, b"Exif\0\0", &small, frame, scan].concat();
+    assert_eq!(thumbnail(&large), small);
 }
 
 #[test]
@@ -148,6 +180,14 @@ fn external_tools_create_thumbnails_for_other_formats() {
     }
     let mut thumbnail = |name: &str| client.ok("GET", &format!("/dav/home/{name}?thumb=64"), &[], b"").body;
     assert_ne!(thumbnail("fade.mp4"), thumbnail("black.mp4"), "a video that fades in is not black");
+    let unrotated = thumbnail("a.avif");
+    // ffmpeg cannot write a rotation, so replace another property with one.
+    let mut avif = std::fs::read(path("a.avif")).expect("the file was written");
+    let at = avif.windows(4).position(|name| name == b"pixi").expect("the property exists");
+    avif[at..at + 5].copy_from_slice(b"irot\x01");
+    client.ok("PUT", "/dav/home/a.avif", &[], &avif);
+    let rotated = client.ok("GET", "/dav/home/a.avif?thumb=64", &[], b"").body;
+    assert!(rotated.starts_with(JPEG_MAGIC) && rotated != unrotated);
     // An ID3 tag must not open the way to ffmpeg's other formats, such as PPM.
     client.ok("PUT", "/dav/home/ppm.mp3", &[], b"ID3\x03\0\0\0\0\0\x01\0P6\n2 2\n255\nabcdefghijkl");
     assert_eq!(client.ok("GET", "/dav/home/ppm.mp3?thumb=64", &[], b"").status, 204);
