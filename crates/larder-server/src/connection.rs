@@ -11,10 +11,11 @@ use super::connection_pool::ConnectionSlot;
 use super::lease_gate::{ConnectionGate, GatedStream};
 use super::request_body::{self, UnreadBody};
 use super::router::HttpService;
-use super::stream::{LimitedStream, OpenSocket};
+use super::stream::{LimitedStream, OpenSocket, stall_limit};
 use super::tls::challenges::ACME_ALPN_PROTOCOL;
 use super::tls::redirect;
 use crate::bandwidth::accounts::AccountTree;
+use crate::system::send_queue;
 use axum::body::{Body, Bytes, HttpBody};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -26,6 +27,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -103,7 +105,8 @@ impl Connection {
         }
     }
 
-    async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(self, socket: S) {
+    async fn serve<S: AsyncRead + AsyncWrite + AsRawFd + Unpin + Send + 'static>(self, socket: S) {
+        let descriptor = socket.as_raw_fd();
         let access = ConnectionAccess::new(self.http_service.auth.services());
         let account = Arc::new(ConnectionAccount::new(&self.accounts, self.slot.clone(), access));
         let access_lost = account.access.lost();
@@ -170,6 +173,21 @@ impl Connection {
         };
         if let Some(Err(error)) = result {
             tracing::debug!(peer = %self.peer, %error, "connection failed");
+            // Only an idle connection counts as a timeout here, not a stalled transfer.
+            if !error.is_timeout() {
+                return;
+            }
+        }
+        // The end of a paused download may still be in the send queue, which the kernel discards a few
+        // minutes after the socket is closed.
+        if account.may_pause() && !reasons.is_empty() && !self.open_socket.is_upgraded() {
+            // SAFETY: without an upgrade, hyper's connection owns the socket until this function returns.
+            let socket = unsafe { BorrowedFd::borrow_raw(descriptor) };
+            tokio::select! {
+                () = send_queue::drain(socket) => {}
+                () = stall_limit(&account, self.client_timeout) => {}
+                _ = reasons.next() => {}
+            }
         }
     }
 }

@@ -103,6 +103,11 @@ impl ConnectionAccount {
         self.state.lock().pause_kind = kind;
     }
 
+    /// Returns true if the client may pause the current request.
+    pub(crate) fn may_pause(&self) -> bool {
+        self.state.lock().pause_kind.is_some()
+    }
+
     /// Counts the current request as paused. Returns `None` if the connection must be closed instead.
     pub(crate) fn begin_pause(&self) -> Option<Pause> {
         let kind = self.state.lock().pause_kind?;

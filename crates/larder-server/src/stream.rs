@@ -70,6 +70,11 @@ impl OpenSocket {
         self.upgraded.store(true, Ordering::Release);
     }
 
+    /// Returns true once the connection no longer carries HTTP.
+    pub(crate) fn is_upgraded(&self) -> bool {
+        self.upgraded.load(Ordering::Acquire)
+    }
+
     /// Returns true while a write is blocked on the peer.
     pub(crate) fn is_writing(&self) -> bool {
         self.writing.load(Ordering::Relaxed)
@@ -155,6 +160,12 @@ impl<S> LimitedStream<S> {
     }
 }
 
+/// Waits for as long as a client may stall: for `timeout`, and then for a pause if `account` allows one.
+pub(crate) async fn stall_limit(account: &ConnectionAccount, timeout: Duration) {
+    let mut timer = StallTimer::new(timeout);
+    let _timed_out = std::future::poll_fn(|context| timer.poll::<()>(account, context)).await;
+}
+
 /// A timer that runs while the stream waits for the peer.
 struct StallTimer {
     timer: Pin<Box<Sleep>>,
@@ -204,7 +215,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
             put_poison(poison, buffer);
             return Poll::Ready(Ok(()));
         }
-        if this.socket.upgraded.load(Ordering::Acquire) {
+        if this.socket.is_upgraded() {
             this.framing = None;
         }
         let inside_body = this.framing.as_ref().is_some_and(Framing::is_inside_body);

@@ -2,6 +2,7 @@
 
 pub mod accept;
 pub mod clock;
+pub(crate) mod send_queue;
 
 /// A source of unpredictable bytes, supplied by the binary.
 #[derive(Clone, Copy)]

@@ -2,6 +2,7 @@
 
 use super::raw::{Disconnect, drain, send_raw, valid_headers_for};
 use super::target::{CANARY_PATH, Target};
+use crate::support::eventually;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::mpsc;
@@ -65,6 +66,43 @@ fn slow_clients_are_disconnected() {
     // Use a new client, because the server has closed the other client's idle connection by now.
     target.server.client().ok("DELETE", LARGE_FILE, &[], b"");
     target.assert_unharmed();
+}
+
+#[test]
+fn paused_downloads_that_fit_in_the_send_buffer_keep_their_sockets() {
+    let target = Target::with_args(&["--client-timeout", "2"]);
+    let song = vec![7; 400 << 10];
+    target.server.client().ok("PUT", "/dav/home/song", &[], &song);
+    let headers = valid_headers_for(target.address());
+    let start = |index: usize| {
+        let mut stream = TcpStream::connect(target.address()).expect("the server accepts");
+        let connection = ["close", "keep-alive"][index % 2];
+        let head = format!("GET /dav/home/song HTTP/1.1\r\n{headers}Connection: {connection}\r\n\r\n");
+        stream.write_all(head.as_bytes()).expect("the data is sent");
+        stream
+    };
+    let mut streams: Vec<_> = (0..=MAX_PAUSES_PER_USER).map(start).collect();
+    let sockets = || half_closed_sockets(target.address());
+    assert!(eventually(|| sockets() == [MAX_PAUSES_PER_USER, 1]), "{:?}", sockets());
+    let mut response = Vec::new();
+    streams[1].read_to_end(&mut response).expect("the download resumes");
+    assert!(response.ends_with(&song));
+    target.env.json(&["user", "password", "admin"], 60);
+    assert!(eventually(|| sockets()[0] == 0), "losing access ends a pause");
+}
+
+/// Counts the server's sockets in the state `FIN_WAIT1`: those that are still open, and the orphaned ones.
+fn half_closed_sockets(server: SocketAddr) -> [usize; 2] {
+    let port = format!(":{:04X}", server.port());
+    let mut counts = [0, 0];
+    for line in std::fs::read_to_string("/proc/net/tcp").expect("the table is read").lines() {
+        let fields: Vec<_> = line.split_whitespace().collect();
+        let (address, state, inode) = (fields[1], fields[3], fields[9]);
+        if address.ends_with(&port) && state == "04" {
+            counts[usize::from(inode == "0")] += 1;
+        }
+    }
+    counts
 }
 
 /// Sends one byte per second. Such a client is never silent, but must still be disconnected.

@@ -11,7 +11,8 @@ const MAX_RSS_KIB: u64 = 400 << 10;
 
 /// A server with one file, `/home/kept`.
 pub struct Target {
-    env: TestEnv,
+    /// The environment that the server runs in.
+    pub env: TestEnv,
     /// The server.
     pub server: Server,
 }
