@@ -144,7 +144,12 @@ impl<'a> FileDescriber<'a> {
             residency: residency.label().to_owned(),
             held_by: hosts.into_iter().map(describe_host).collect(),
             on_devices: self.on_devices(path, node.kind)?,
-            media: self.drive.media().get(node)?.map(describe_media),
+            media: self
+                .drive
+                .media()
+                .get(node)?
+                .filter(|info| *info != MediaInfo::default())
+                .map(describe_media),
         })
     }
 
