@@ -35,7 +35,7 @@ const FILE_REQUESTS: [(&str, Row); 8] = [
     ("DELETE {door}/{project}/{file}", [401, 403, 204, 204, 404, 404, 401, 401, 403]),
 ];
 /// All other requests.
-const OTHER_REQUESTS: [(&str, Row); 28] = [
+const OTHER_REQUESTS: [(&str, Row); 33] = [
     ("PROPFIND /dav/", [401, 207, 207, 207, 207, 207, 401, 401, 207]),
     // A destination in a project that the caller cannot see is treated as being on another server (502).
     ("COPY /dav/home/source", [401, 403, 201, 201, 502, 502, 401, 401, 403]),
@@ -49,6 +49,13 @@ const OTHER_REQUESTS: [(&str, Row); 28] = [
     ("GET /s/{link}/shared", [200; 9]),
     ("PUT /s/{link}", [405; 9]),
     ("GET /s/{ended}", [404; 9]),
+    ("GET /api/guest/{link}/entries", [200; 9]),
+    ("GET /api/guest/{ended}/entries", [404; 9]),
+    ("GET /remote.php/direct/{ended}", [404; 9]),
+    // Users get a 400 because the request names no file.
+    ("POST /ocs/v2.php/apps/dav/api/v1/direct", [401, 400, 400, 400, 400, 400, 401, 401, 400]),
+    // Clients log in after the WebSocket handshake.
+    ("GET /push/ws", [426; 9]),
     ("GET /invite/{ended}", [404; 9]),
     ("GET /status.php", [200; 9]),
     ("GET /index.php/204", [204; 9]),
@@ -196,7 +203,7 @@ fn routes(folder: &Path) -> Vec<String> {
         if path.is_dir() {
             all_routes.extend(routes(&path));
         } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let code = fs::read_to_string(&path).expect("the file is read");
+            let code = fs::read_to_string(&path).expect("the file is read").replace("push::PATH", "/push/ws");
             let file_routes = code.split(".route(").skip(1).filter_map(|rest| rest.split(',').next());
             all_routes.extend(file_routes.map(|route| route.trim_matches('"').to_owned()));
         }

@@ -12,6 +12,7 @@ use std::process::Command;
 /// Runs shell scripts in a folder of a mount.
 struct Desktop<'a> {
     world: &'a World,
+    env: &'a TestEnv,
     mount: &'a Path,
     folder: &'a str,
     /// Waits until the server has all changes.
@@ -26,11 +27,23 @@ fn on_both_mounts(programs: &[&str], test: impl Fn(&Desktop<'_>)) {
     // GLib has no trash for mounts below /dev, where the tests usually keep their files.
     let new_env = || TestEnv::in_folder(Path::new("/tmp")).with_mount(600);
     let world = World::start_in(new_env());
-    test(&Desktop { world: &world, mount: &world.server_env.mount_point(), folder: "server", push: &|| {} });
+    test(&Desktop {
+        world: &world,
+        env: &world.server_env,
+        mount: &world.server_env.mount_point(),
+        folder: "server",
+        push: &|| {},
+    });
     let device = new_env();
     device.log_in(world.server().address());
     let process = device.mount_home(world.server().address()).expect("the device mounts");
-    test(&Desktop { world: &world, mount: &device.mount_point(), folder: "device", push: &|| push(&device) });
+    test(&Desktop {
+        world: &world,
+        env: &device,
+        mount: &device.mount_point(),
+        folder: "device",
+        push: &|| push(&device),
+    });
     process.stop();
     device.assert_no_panic();
     world.shut_down(Vec::new());
@@ -161,7 +174,12 @@ fn doubtful_moves_to_a_trash_keep_the_file() {
         }
         if desktop.folder == "device" {
             desktop.run(&format!("mkdir unsent; echo old >unsent/a; echo >{own}/info/unsent.trashinfo"));
-            desktop.run(&format!("echo text >unsent/a; mv unsent {own}/files/"));
+            desktop.env.run(&["pause", "--up"], 60).ok();
+            fs::write(desktop.mount.join("device/unsent/a"), "text\n").expect("the file is written");
+            let trashed = desktop.mount.join(format!(".Trash-{uid}/files/unsent"));
+            fs::rename(desktop.mount.join("device/unsent"), trashed).expect("the folder is trashed");
+            desktop.env.run(&["resume", "--up"], 60).ok();
+            (desktop.push)();
             check(&own, "unsent/a");
         }
     });

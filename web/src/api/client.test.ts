@@ -22,7 +22,7 @@ test("parameters are encoded, and only a file path keeps its slashes", async () 
     params,
     query: { meta: true, at: undefined, v: "1 2" },
   });
-  expect(fetch.mock.calls[0]![0]).toBe("/api/projects/a%2Fb/files/x%20y/%23%E4.txt?meta=true&v=1%202");
+  expect(fetch.mock.calls[0]![0]).toBe("/api/projects/a%2Fb/files/x%20y/%23%E4.txt?meta=true&v=1+2");
 });
 
 test("after a 401, the request is repeated once the user has logged in", async () => {

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 const SHARES: &str = "/api/projects/home/shares";
 
 /// Creates a link and returns its guest. The token in URLs is not checked at this layer.
-fn guest(world: &World, request: Value) -> Caller {
+pub(super) fn guest(world: &World, request: Value) -> Caller {
     let created = ok(world, &caller(world, "ann"), &format!("POST {SHARES}"), request);
     let link = world.services.shares().find_by_secret(created["token"].as_str().expect("there is a token"));
     Caller::guest(link.expect("the link works").into())

@@ -2,6 +2,7 @@
 
 use super::{USER_PASSWORD, caller, ok, sessions};
 use crate::support::{START_S, World};
+use larder_core::NodeId;
 use larder_services::{Caller, VerifiedIdentity};
 use serde_json::{Value, json};
 
@@ -117,6 +118,8 @@ fn all_responses_format_times_as_rfc_3339() {
     let world = World::new();
     let ann = caller(&world, "ann");
     let substitutions = create_fixtures(&world, &ann);
+    let guest = super::guests::guest(&world, json!({ "path": "", "expires": "2026-02-01T00:00:00Z" }));
+    world.put(NodeId::ROOT, "photo.jpg", &larder_testkit::photos::jpeg("2019:07:11 12:00:00", "+02:00"));
     let document = ok(&world, &ann, "GET /api/openapi.json", Value::Null);
     for (path, operations) in document["paths"].as_object().expect("the document has paths") {
         let response = &operations["get"]["responses"]["200"]["content"]["application/json"];
@@ -130,7 +133,8 @@ fn all_responses_format_times_as_rfc_3339() {
         let line = path.replace("{project}", "home").replace("{name}", "ann").replace("{path}", "letter");
         let line = substitutions.iter().fold(line, |line, (part, value)| line.replace(part, value));
         let query = if line.ends_with("/search") { "?q=letter" } else { "" };
-        let response = ok_with_valid_times(&world, &ann, &format!("GET {line}{query}"), Value::Null);
+        let requester = if line.starts_with("/api/guest/") { &guest } else { &ann };
+        let response = ok_with_valid_times(&world, requester, &format!("GET {line}{query}"), Value::Null);
         assert_ne!(response["items"], json!([]), "{line} shows no entry");
     }
 }
