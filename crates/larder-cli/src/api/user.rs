@@ -132,7 +132,7 @@ impl UserArgs {
                     password: password_stdin.then(|| server.new_password()).transpose()?,
                 };
                 let added = server.request("POST", "/api/users", Some(json!(new_user)))?;
-                let confirmation = format!("Added {name}");
+                let confirmation = format_added(&name, (!no_home).then_some(role), is_admin);
                 context
                     .show_entry(&added, |added: AddedUser| append_password(confirmation, added.password))?;
             }
@@ -221,6 +221,21 @@ fn user_path(name: &str) -> String {
     format!("/api/users/{}", encoded(name))
 }
 
+/// Says what access a new user has. `role` is their role in the home project.
+fn format_added(name: &str, role: Option<RoleArg>, is_admin: bool) -> String {
+    let admin = if is_admin { " as a server admin" } else { "" };
+    let access = match role {
+        Some(RoleArg::Owner) => "edit and manage",
+        Some(RoleArg::Editor) => "edit",
+        Some(RoleArg::Viewer) => "view",
+        None => return format!("Added {name}{admin}, who is not a member of the home project"),
+    };
+    format!(
+        "Added {name}{admin}, who can {access} everything in the home project\n\
+         To add a user without this access, use --no-home"
+    )
+}
+
 /// Returns `confirmation`, followed by the password if one was generated.
 fn append_password(confirmation: String, generated: Option<String>) -> String {
     match generated {
@@ -293,6 +308,19 @@ mod tests {
             "Name  Role    Server    Used  Quota\n\
              anna  editor  user      5 B   1.0 GiB\n\
              ben   -       disabled  -     -\n"
+        );
+    }
+
+    #[test]
+    fn adding_a_user_states_their_access() {
+        assert_eq!(
+            format_added("ben", Some(RoleArg::Editor), false),
+            "Added ben, who can edit everything in the home project\n\
+             To add a user without this access, use --no-home"
+        );
+        assert_eq!(
+            format_added("ben", None, true),
+            "Added ben as a server admin, who is not a member of the home project"
         );
     }
 
