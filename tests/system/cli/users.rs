@@ -237,3 +237,19 @@ fn download_of_a_removed_device_is_aborted() {
     assert!(started.len() + rest.len() < BYTES, "the download was not aborted");
     assert!(server.stop().success());
 }
+
+#[test]
+fn share_list_covers_all_projects_that_the_user_can_edit() {
+    let env = TestEnv::new();
+    let server = env.start();
+    // The admin sees Ann's private project, but may not list its links.
+    env.run(&["user", "add", "ann"], 60).ok();
+    env.run(&["project", "add", "trip"], 60).ok();
+    for project in ["home", "trip"] {
+        env.run(&["share", "create", project], 60).ok();
+    }
+    let listed = env.run(&["share", "list"], 60).ok();
+    assert!(listed.stdout.contains(" home/ ") && listed.stdout.contains(" trip/ "), "{listed}");
+    server.stop();
+    env.assert_no_panic();
+}

@@ -6,9 +6,9 @@ use crate::context::CliContext;
 use crate::output::{Fields, Table, count, size};
 use crate::project_path::ProjectPath;
 use clap::{Args, Subcommand};
-use larder_core::Result;
 use larder_core::percent::encoded;
-use larder_rest_proto::{NewShare, Share, ShareKind};
+use larder_core::{Result, Role};
+use larder_rest_proto::{NewShare, Project, Share, ShareKind};
 use larder_services::generate_password;
 use serde_json::{Value, json};
 use std::process::ExitCode;
@@ -30,9 +30,9 @@ enum ShareCommand {
     /// On a device that is logged in to a server, this asks for your password, so that a stolen device cannot
     /// create links that keep working after the device is removed.
     Create(CreateArgs),
-    /// List the share links of a project
+    /// List share links
     List {
-        /// Project name or ID [default: your only project]
+        /// Project name or ID [default: all projects that you can edit]
         project: Option<String>,
     },
     /// Revoke a share link
@@ -85,29 +85,26 @@ impl ShareArgs {
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let target = match &self.command {
             ShareCommand::Create(CreateArgs { path: target, .. })
-            | ShareCommand::Revoke { project: target, .. } => Some(target),
-            ShareCommand::List { project } => project.as_ref(),
-        };
-        let target = target.map(|target| ProjectPath::parse(target)).transpose()?;
-        let (server, project, path) = match target {
-            Some(target) => (self.server.find_for(context, &target)?, target.project, target.path),
-            None => {
-                let server = self.server.find(context)?;
-                let project = server.only_project()?;
-                (server, project, String::new())
+            | ShareCommand::Revoke { project: target, .. }
+            | ShareCommand::List { project: Some(target) } => ProjectPath::parse(target)?,
+            ShareCommand::List { project: None } => {
+                list_all(context, &self.server.find(context)?)?;
+                return Ok(ExitCode::SUCCESS);
             }
         };
-        let shares_path = format!("{}/shares", server.project_api_path(&project)?);
+        let server = self.server.find_for(context, &target)?;
+        let shares_path = format!("{}/shares", server.project_api_path(&target.project)?);
         match self.command {
             ShareCommand::Create(args) => {
-                let mut created = args.create(&server, &shares_path, &path)?;
+                let mut created = args.create(&server, &shares_path, &target.path)?;
                 let note = server.make_link_absolute(&mut created);
                 context.show(&created, |share: ApiObject<Share>| {
                     format_created(&share.entry, share.added_field("generated_password"), note)
                 })?;
             }
             ShareCommand::List { .. } => {
-                context.show_entries(&Value::Array(server.list(&shares_path)?), format_shares)?;
+                let listed = Value::Array(server.list(&shares_path)?);
+                context.show_entries::<Share>(&listed, |shares| format_shares(shares, &[]))?;
             }
             ShareCommand::Revoke { id, .. } => {
                 server.request("DELETE", &format!("{shares_path}/{}", encoded(&id)), None)?;
@@ -149,6 +146,20 @@ impl CreateArgs {
     }
 }
 
+/// Prints the links of all projects that the user can edit. The server lists no links of other projects.
+fn list_all(context: &CliContext, server: &ApiServer) -> Result<()> {
+    let mut projects: Vec<Project> = server.list("/api/projects")?;
+    projects.retain(|project| matches!(project.role, Some(Role::Owner | Role::Editor)));
+    let mut shares = Vec::new();
+    for project in &projects {
+        shares.extend(server.list::<Value>(&format!("/api/projects/{}/shares", encoded(&project.id)))?);
+    }
+    context.show(&Value::Array(shares), |objects: Vec<ApiObject<Share>>| {
+        let shares: Vec<Share> = objects.into_iter().map(|object| object.entry).collect();
+        format_shares(&shares, &projects)
+    })
+}
+
 fn format_created(share: &Share, generated: Option<&str>, note: Option<&str>) -> String {
     let link = share.link.as_deref().unwrap_or_default();
     let server = if link.starts_with('/') { "https://HOST:PORT" } else { "" };
@@ -165,7 +176,8 @@ fn format_created(share: &Share, generated: Option<&str>, note: Option<&str>) ->
     fields.to_string()
 }
 
-fn format_shares(shares: &[Share]) -> String {
+/// Formats a table of links. The path of a link into one of `projects` starts with that project's name.
+fn format_shares(shares: &[Share], projects: &[Project]) -> String {
     if shares.is_empty() {
         return "No share links. Create one with `larder share create`.\n".to_owned();
     }
@@ -173,9 +185,14 @@ fn format_shares(shares: &[Share]) -> String {
     for share in shares {
         let password = if share.password { "yes" } else { "no" };
         let Share { id, by, .. } = share;
+        let opens = match projects.iter().find(|project| project.id == share.project) {
+            Some(project) if share.path.is_some() => format!("{}{}", project.name, path(share)),
+            Some(project) => format!("{} {}", project.name, path(share)),
+            None => path(share),
+        };
         table.add([
             id.clone(),
-            path(share),
+            opens,
             format_permissions(share),
             password.into(),
             format_expiry(share.expires.as_deref()),
@@ -224,7 +241,7 @@ mod tests {
         );
         let upload = Share { files: Some(2000), expires: Some("soon".into()), ..Share::default() };
         assert_eq!(
-            format_shares(&[created, upload]),
+            format_shares(&[created, upload], &[]),
             "ID    Opens      Allows                Password  Expires  Created by\n\
              0123  /a\\x1bb    1,000 more downloads  yes       never    anna\n\
              \x20     (deleted)  up to 2,000 uploads   no        soon\n"
