@@ -130,3 +130,24 @@ test("the changes of one device can be previewed and undone by keyboard, and the
   await page.locator(":focus", { hasText: "Undo changes" }).waitFor();
   assertNoFaults(page);
 });
+
+test("a group lists the newest file first and temporary files last, and restores the newest", async () => {
+  const by = await server.addUser("ida");
+  const files = [
+    ["notes.txt", "old and long"],
+    ["notes.txt", "new"],
+    ["4913", ""],
+    [".notes.txt.swp", "swap"],
+  ];
+  for (const [name, body] of files) {
+    await server.send("PUT", `/dav/private/${name}`, { by, body });
+    await server.send("DELETE", `/dav/private/${name}`, { by });
+  }
+  const page = await openDeleted(by);
+  const group = page.getByRole("region", { name: "4 files deleted by you" });
+  await group.getByText("1 more").click();
+  assert.match(await group.getByRole("list").innerText(), /^notes\.txt.*3 B.*12 B.*\.swp.*4913/s);
+  await group.getByRole("button", { name: "Undo this" }).click();
+  await page.getByText("Restored 3 items").waitFor();
+  assert.equal(await (await server.send("GET", "/dav/private/notes.txt", { by })).text(), "new");
+});
