@@ -98,7 +98,13 @@ export async function loadMe() {
   setMe(await api.get("/api/me"));
 }
 
+/** Removes the folder names and search terms that this browser remembers. */
+export function forgetBrowsing() {
+  for (const key of ["views", "last-targets", "last-searches"]) localStorage.removeItem(key);
+}
+
 export async function logOut() {
+  forgetBrowsing();
   await clearCache();
   await api.post("/api/auth/logout");
   disconnect();

@@ -5,6 +5,7 @@ import { formatExactTime, formatRelativeTime } from "../format";
 import { Card } from "../components/card";
 import { Icon } from "../components/icon";
 import { attempt, showToast } from "../components/toasts";
+import { forgetBrowsing } from "../session/session";
 import { featureTexts } from "../i18n";
 
 type Session = Schemas["SessionEntry"];
@@ -35,6 +36,7 @@ export function SessionsCard(props: { refreshKey: number }) {
   function revokeAll() {
     attempt(async () => {
       await api.delete("/api/auth/sessions");
+      forgetBrowsing();
       location.reload();
     });
   }
