@@ -91,3 +91,30 @@ test("the project page asks before it changes rights, and renames and deletes", 
   const admin = await open(server.admin, "/server");
   await admin.getByText("anna removed Ben Berg (ben) from a project").waitFor();
 });
+
+test("sharing a folder of home explains the server's mount and a member's existing access", async () => {
+  await server.send("MKCOL", "/dav/home/Taxes");
+  const page = await open(server.admin, "/p/home");
+  await link(page, "3 members · Manage").waitFor();
+  await button(page, "More for Taxes").click();
+  await page.getByRole("menuitem", { name: "Share" }).click();
+  await button(page, "Share this folder with a person").click();
+  await page.getByText(/~\/Larder.*larder mount http/).waitFor();
+  await page.getByRole("combobox", { name: "Role" }).selectOption("viewer");
+  await page.getByLabel("User name").fill("ben");
+  await button(page.getByRole("dialog"), "Share").click();
+  await page.getByText("Ben Berg can already edit everything in “home”.").waitFor();
+});
+
+test("only owners are offered to manage a project", async () => {
+  await link(await open(ben, "/p/home"), "3 members").waitFor();
+});
+
+test("logging out forgets the names of folders", async () => {
+  const page = await open(anna, "/p/home");
+  await page.evaluate(() => localStorage.setItem("views", '[["home/Taxes","wall"]]'));
+  await button(page, "Account: anna").click();
+  await page.getByRole("menuitem", { name: "Log out" }).click();
+  await page.getByRole("heading", { name: "Log in" }).waitFor();
+  assert.equal(await page.evaluate(() => localStorage.getItem("views")), null);
+});

@@ -46,8 +46,10 @@ test("a link can be created with one click, restricted and revoked", async () =>
   await guest.getByRole("link", { name: "front.txt" }).waitFor();
   await assertAccessible(guest);
   await dialog.getByRole("combobox", { name: "They can" }).selectOption("both");
+  const limit = dialog.getByRole("combobox", { name: "Upload limit" });
+  assert.equal(await limit.locator(":checked").textContent(), "10 GiB");
   const changed = page.waitForResponse((response) => response.request().postData()?.includes("upload_bytes"));
-  await dialog.getByRole("combobox", { name: "Upload limit" }).selectOption("1 GB");
+  await limit.selectOption("1 GB");
   assert.equal((await (await changed).json()).upload_bytes, 1_000_000_000);
   await dialog.getByRole("button", { name: "Add one" }).click();
   await dialog.getByText("Password copied.").waitFor();
@@ -180,5 +182,19 @@ test("a star follows a renamed file", async () => {
   await page.getByRole("link", { name: "Starred" }).click();
   await page.getByRole("link", { name: "Photos of the site" }).click();
   await page.getByRole("link", { name: "front.txt" }).waitFor();
+  assertNoFaults(page);
+});
+
+test("the link to a deleted file can be revoked", async () => {
+  const by = await server.addUser("ida");
+  await server.put("draft.txt");
+  await server.send("POST", "/api/projects/home/shares", { by, body: { path: "draft.txt" } });
+  await server.send("DELETE", "/dav/home/draft.txt");
+  const page = await openHome(by);
+  await page.getByRole("link", { name: "Links I shared" }).click();
+  await page.getByText("Deleted item from home").waitFor();
+  await page.getByRole("button", { name: "Revoke" }).click();
+  await page.getByText("No links yet").waitFor();
+  assert.deepEqual((await (await server.send("GET", "/api/shares", { by })).json()).items, []);
   assertNoFaults(page);
 });

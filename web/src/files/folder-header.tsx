@@ -102,6 +102,7 @@ export function FolderHeader(props: FolderHeaderProps) {
             <a class="link row" href={pageUrl("projects", project().id)}>
               <Icon name={project().private ? "lock" : "people"} small />
               {texts().members(project().members)}
+              {project().role === "owner" && ` · ${texts().manage}`}
             </a>
           )}
         </Show>

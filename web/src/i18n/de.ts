@@ -68,7 +68,8 @@ export const core: CoreTexts = {
       newFolder: "Neuer Ordner",
     },
     folderHeader: {
-      members: (n) => `${n === 1 ? "Nur du" : `${n} Mitglieder`} · Verwalten`,
+      members: (n) => (n === 1 ? "Nur du" : `${n} Mitglieder`),
+      manage: "Verwalten",
       add: "Hinzufügen",
       gallery: "Bilderwand",
       more: "Befehle für diesen Ordner",
@@ -907,6 +908,8 @@ export const features: FeatureTexts = {
       keepsAccess: "Wer jetzt Zugriff hat, behält ihn. Links und Sterne funktionieren weiter.",
       devices: (project) =>
         `Der Ordner verschwindet von Geräten und Apps, die nur „${project}“ nutzen. Füge dort das neue Projekt hinzu.`,
+      homeMount:
+        "Das gilt auch für ~/Larder auf dem Server. Dieser Befehl zeigt alle deine Projekte in ~/Shared:",
       history: (project) => `Frühere Versionen bleiben in „${project}“, bei den gelöschten Dateien.`,
       everything: (project) => `Wen du hinzufügst, sieht alles in „${project}“.`,
       share: "Teilen",
@@ -917,7 +920,8 @@ export const features: FeatureTexts = {
       adminsOnly: "Dieses Projekt hat eine Speichergrenze. Bitte einen Admin, den Ordner zu teilen.",
       unknown: (user) =>
         `Niemand hat den Benutzernamen „${user}“. Wähle einen Vorschlag oder schicke einen Einladungslink.`,
-      hasAccess: (user) => `${user} hat schon Zugriff.`,
+      hasAccess: (user, project, canEdit) =>
+        `${user} kann schon alles in „${project}“ ${canEdit ? "bearbeiten" : "ansehen"}.`,
       needsLink: (user) => `${user} lässt sich nicht direkt hinzufügen. Schicke einen Einladungslink.`,
       title: (project) => `Jemanden zu ${project} einladen`,
       role: "Die Person",
@@ -1324,7 +1328,11 @@ export const features: FeatureTexts = {
       title: "Meine Links",
       empty: "Noch keine Links",
       emptyHint: "Teile eine Datei oder einen Ordner, dann steht der Link hier.",
-      gone: "Gelöscht",
+      gone: "Gelöschtes Element",
+      from: (project) => `aus ${project}`,
+      goneHint: "Wird es wiederhergestellt, funktioniert der Link wieder.",
+      revoke: "Widerrufen",
+      revoked: "Link widerrufen.",
       never: "Noch hat ihn niemand geöffnet",
       opened: (n, last) => `${n === 1 ? "Einmal" : `${n}-mal`} geöffnet, zuletzt ${last}`,
       expires: (end) => `Endet ${end}`,

@@ -70,7 +70,8 @@ export const core = {
       newFolder: "New folder",
     },
     folderHeader: {
-      members: (n: number) => `${n === 1 ? "Only you" : `${n} members`} · Manage`,
+      members: (n: number) => (n === 1 ? "Only you" : `${n} members`),
+      manage: "Manage",
       add: "Add",
       gallery: "Gallery",
       more: "Actions for this folder",
@@ -911,6 +912,7 @@ export const features = {
       keepsAccess: "Everyone who has access now keeps it. Links and stars keep working.",
       devices: (project: string) =>
         `The folder disappears from devices and apps that use only “${project}”. Add the new project there.`,
+      homeMount: "The folder also leaves ~/Larder on the server. To see all your projects in ~/Shared, run:",
       history: (project: string) => `Earlier versions stay in “${project}”, under Deleted files.`,
       everything: (project: string) => `People you add will see everything in “${project}”.`,
       share: "Share",
@@ -920,7 +922,8 @@ export const features = {
       adminsOnly: "This project has a storage limit. Ask an admin to share the folder.",
       unknown: (user: string) =>
         `Nobody has the user name “${user}”. Choose a suggestion, or send an invitation link.`,
-      hasAccess: (user: string) => `${user} already has access.`,
+      hasAccess: (user: string, project: string, canEdit: boolean) =>
+        `${user} can already ${canEdit ? "edit" : "view"} everything in “${project}”.`,
       needsLink: (user: string) => `${user} can’t be added directly. Send them an invitation link.`,
       title: (project: string) => `Invite someone to ${project}`,
       role: "Role",
@@ -1317,7 +1320,11 @@ export const features = {
       title: "Links I shared",
       empty: "No links yet",
       emptyHint: "Share a file or a folder, and its link is listed here.",
-      gone: "Deleted",
+      gone: "Deleted item",
+      from: (project: string) => `from ${project}`,
+      goneHint: "The link works again if the item is restored.",
+      revoke: "Revoke",
+      revoked: "Link revoked.",
       never: "Not opened yet",
       opened: (n: number, last: string) => `Opened ${n === 1 ? "once" : `${n} times`}, last ${last}`,
       expires: (end: string) => `Expires ${end}`,

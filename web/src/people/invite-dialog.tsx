@@ -11,7 +11,7 @@ import { Field } from "../components/field";
 import { Icon } from "../components/icon";
 import { Select } from "../components/select";
 import { featureTexts } from "../i18n";
-import { absoluteUrl } from "../sharing/address";
+import { absoluteUrl, serverUrl } from "../sharing/address";
 import { AddressWarning } from "../sharing/address-warning";
 import { roleOptions } from "./roles";
 import { nameOf } from "../files/paths";
@@ -79,7 +79,7 @@ function InviteDialog(props: { project: Project; path: string; onClose: () => vo
     if (!person) throw new Error(texts().unknown(typed));
     const current = members.find(({ user }) => user === person.name)?.role;
     if (current && (current !== "viewer" || role() === "viewer"))
-      return { text: texts().hasAccess(person.display_name) };
+      return { text: texts().hasAccess(person.display_name, project().name, current !== "viewer") };
     const request = { params: { project: await ensureProject() }, body: { user: person.name, role: role() } };
     try {
       if (current) await api.patch("/api/projects/{project}/members", request);
@@ -119,7 +119,13 @@ function InviteDialog(props: { project: Project; path: string; onClose: () => vo
           </li>
           <li>
             <Icon name="laptop" small />
-            <span class="grow">{texts().devices(props.project.name)}</span>
+            <span class="grow">
+              {texts().devices(props.project.name)}
+              <Show when={props.project.id === "home"}>
+                {` ${texts().homeMount} `}
+                <code>larder mount {serverUrl()}</code>
+              </Show>
+            </span>
           </li>
           <li>
             <Icon name="back" small />

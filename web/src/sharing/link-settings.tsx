@@ -13,7 +13,11 @@ import { generatePassphrase } from "./passphrase";
 const texts = () => featureTexts().sharing.linkSettings;
 
 const EXPIRY_DAYS = [1, 7, 30, 365];
-const UPLOAD_LIMITS_BYTES = [1e8, 1e9, 1e10, 1e11, 1e12];
+/** The server's default, which decimal units would round to “11 GB”. */
+const DEFAULT_UPLOAD_BYTES = 10 * 2 ** 30;
+const UPLOAD_LIMITS_BYTES = [1e8, 1e9, DEFAULT_UPLOAD_BYTES, 1e11, 1e12];
+
+const formatLimit = (bytes: number) => (bytes === DEFAULT_UPLOAD_BYTES ? "10 GiB" : formatSize(bytes));
 
 interface SettingsProps {
   link: Link;
@@ -42,10 +46,10 @@ export function LinkSettings(props: SettingsProps) {
   /** The current limit is always one of the options, and replaces an option that looks the same. */
   const uploadOptions = () => {
     const current = props.link.upload_bytes!;
-    const others = UPLOAD_LIMITS_BYTES.filter((bytes) => formatSize(bytes) !== formatSize(current));
+    const others = UPLOAD_LIMITS_BYTES.filter((bytes) => formatLimit(bytes) !== formatLimit(current));
     return [...others, current]
       .sort((a, b) => a - b)
-      .map((bytes) => [String(bytes), formatSize(bytes)] as const);
+      .map((bytes) => [String(bytes), formatLimit(bytes)] as const);
   };
 
   return (

@@ -12,7 +12,7 @@ import { attempt, showToast } from "../components/toasts";
 import { EmptyState } from "../components/states";
 import { featureTexts } from "../i18n";
 import { AddressWarning } from "./address-warning";
-import { linkUrl, links, loadLinks } from "./links";
+import { linkUrl, links, loadLinks, removeLink } from "./links";
 import { openShareDialog } from "./share-dialog";
 import "./links.css";
 
@@ -43,7 +43,8 @@ export default function LinksPage() {
 function LinkRow(props: { link: Link }) {
   const project = () => findProject(props.link.project)?.name ?? "";
   const path = () => props.link.path;
-  const name = () => (path() === null || path() === undefined ? texts().gone : nameOf(path()!) || project());
+  const isDeleted = () => typeof path() !== "string";
+  const name = () => (isDeleted() ? texts().gone : nameOf(path()!) || project());
   const locationText = () =>
     [
       project(),
@@ -55,6 +56,11 @@ function LinkRow(props: { link: Link }) {
     const { opened, last_opened_at } = props.link;
     return last_opened_at ? texts().opened(opened, formatRelativeTime(last_opened_at)) : texts().never;
   };
+
+  async function revoke() {
+    await removeLink(props.link);
+    showToast(texts().revoked);
+  }
 
   function change() {
     const { id, project, is_folder } = props.link;
@@ -69,18 +75,24 @@ function LinkRow(props: { link: Link }) {
       />
       <span class="grow">
         <span class="strong truncate">{displayName(name())}</span>{" "}
-        <small class="muted">{displayName(locationText())}</small>
+        <small class="muted">
+          {isDeleted() ? texts().from(displayName(project())) : displayName(locationText())}
+        </small>
         <br />
         <small class="muted">
           {visits()} ·{" "}
           {props.link.expires ? texts().expires(formatFutureDate(props.link.expires)) : texts().noExpiry}
           {props.link.downloads != null && ` · ${texts().downloadsLeft(props.link.downloads)}`}
+          <Show when={isDeleted()}>
+            <br />
+            {texts().goneHint}
+          </Show>
         </small>
       </span>
       <Show when={props.link.password}>
         <Icon name="lock" small class="muted" label={texts().password} />
       </Show>
-      <Show when={linkUrl(props.link)}>
+      <Show when={!isDeleted() && linkUrl(props.link)}>
         {(url) => (
           <button
             class="btn icon"
@@ -95,7 +107,14 @@ function LinkRow(props: { link: Link }) {
           </button>
         )}
       </Show>
-      <Show when={typeof path() === "string"}>
+      <Show
+        when={!isDeleted()}
+        fallback={
+          <button class="btn" onClick={() => attempt(revoke)}>
+            {texts().revoke}
+          </button>
+        }
+      >
         <button class="btn icon" aria-label={`${texts().change}: ${name()}`} onClick={change}>
           <Icon name="settings" />
         </button>
