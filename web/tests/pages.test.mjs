@@ -75,7 +75,10 @@ test("a share link shows photos, unless that would use up its downloads", async 
 
 test("no page offers a viewer a way to make changes", async () => {
   const page = await browser.open(server.url);
-  await logIn(page, await server.addUser("carla", "viewer"));
+  const carla = await server.addUser("carla", "viewer");
+  // She owns her private project, and could undo changes there.
+  await server.send("DELETE", "/api/projects/private", { by: carla });
+  await logIn(page, carla);
   const sent = [];
   page.on(
     "request",

@@ -49,8 +49,8 @@ const OTHER_REQUESTS: [(&str, Row); 33] = [
     ("GET /s/{link}/shared", [200; 9]),
     ("PUT /s/{link}", [405; 9]),
     ("GET /s/{ended}", [404; 9]),
-    ("GET /api/guest/{link}/entries", [200; 9]),
-    ("GET /api/guest/{ended}/entries", [404; 9]),
+    ("GET /api/guest/{link}", [200; 9]),
+    ("GET /api/guest/{ended}", [404; 9]),
     ("GET /remote.php/direct/{ended}", [404; 9]),
     // Users get a 400 because the request names no file.
     ("POST /ocs/v2.php/apps/dav/api/v1/direct", [401, 400, 400, 400, 400, 400, 401, 401, 400]),
