@@ -1,5 +1,6 @@
 //! Recognizes the trash folders of desktops. Moving a file there deletes it, so that it appears in the
-//! drive's deleted files and is no longer shared. When in doubt, the file is really moved, which loses nothing.
+//! drive's deleted files and is no longer shared. When in doubt, the file is really moved, which loses
+//! nothing.
 //!
 //! See the FreeDesktop.org Trash specification, and `docs/decisions/0706-desktop-trash-deletes.md`.
 
@@ -19,8 +20,8 @@ pub fn is_trash_name(name: &[u8]) -> bool {
     matches!(name, b".Trash" | b".Trashes") || name.strip_prefix(b".Trash-").is_some_and(is_uid)
 }
 
-/// Returns true if a move puts a node into a trash, and deleting the node instead is safe. `may_empty` returns
-/// whether the actor may remove the entries of a folder. On a device, this may wait for the server.
+/// Returns true if a move puts a node into a trash, and deleting the node instead is safe. `may_empty`
+/// returns whether the actor may remove the entries of a folder. On a device, this may wait for the server.
 pub fn should_delete(
     drive: &Drive,
     actor: &Actor,

@@ -67,9 +67,9 @@ impl Drive {
         Copier { source_tree: from.tree(), cross_project, ..Copier::new(self.tree(), self.commits(), actor) }
     }
 
-    /// Durably copies `folder` in `from` onto the root of this drive, as part of a move. Owners, modes, times,
-    /// ACLs, extended attributes and hard links within the folder are kept. The copy is not atomic, so the
-    /// project must be new and still hidden.
+    /// Durably copies `folder` in `from` onto the root of this drive, as part of a move. Owners, modes,
+    /// times, ACLs, extended attributes and hard links within the folder are kept. The copy is not atomic, so
+    /// the project must be new and still hidden.
     ///
     /// # Errors
     /// `Unsupported` for device-hosted content, because its device serves only the original project; store

@@ -43,8 +43,8 @@ impl SentTimes {
         Ok(OutboxEntry { op_id: queued.op_id, steps: queued.steps.clone(), times })
     }
 
-    /// Returns when a deleted file was given up, if `steps` take a name from it. The server needs this time to
-    /// tell a save from a later file with the same name.
+    /// Returns when a deleted file was given up, if `steps` take a name from it. The server needs this time
+    /// to tell a save from a later file with the same name.
     fn deletion_time(
         &mut self,
         id: NodeId,

@@ -56,9 +56,9 @@ impl Search {
         Self { tree, names: self.names.clone(), recent: self.recent.clone() }
     }
 
-    /// Returns up to `limit` files and folders whose names contain every word of `text` in any order, starting
-    /// after `after`. Matching ignores case and accents. [Clutter](is_clutter) is found only if `text` itself
-    /// is such a name. A page may be short or empty even if more results follow.
+    /// Returns up to `limit` files and folders whose names contain every word of `text` in any order,
+    /// starting after `after`. Matching ignores case and accents. [Clutter](is_clutter) is found only if
+    /// `text` itself is such a name. A page may be short or empty even if more results follow.
     ///
     /// The first search in a project loads all names, which takes seconds for a million names.
     ///
