@@ -190,8 +190,8 @@ test("the link to a deleted file can be revoked", async () => {
   await server.put("draft.txt");
   await server.send("POST", "/api/projects/home/shares", { by, body: { path: "draft.txt" } });
   await server.send("DELETE", "/dav/home/draft.txt");
-  const page = await openHome(by);
-  await page.getByRole("link", { name: "Links I shared" }).click();
+  const page = await browser.open(`${server.url}/links`);
+  await logIn(page, by);
   await page.getByText("Deleted item from home").waitFor();
   await page.getByRole("button", { name: "Revoke" }).click();
   await page.getByText("No links yet").waitFor();
