@@ -39,22 +39,34 @@ async function upload(browser, names, target) {
   }
 }
 
+/**
+ * Opens a file in the gallery. Tiles move as their thumbnails arrive, and WebDriver clicks at a position
+ * without waiting for that, so the click is sent to the element itself.
+ */
+function openTile(browser, name) {
+  return browser.waitFor((label) => {
+    if (document.querySelector("[role=dialog]")) return false;
+    document.querySelector(`[role=option][aria-label='${label}']`).click();
+    return true;
+  }, name);
+}
+
 /** Opens the photo, the video and the PDF from the gallery. */
 async function viewFiles(browser) {
   await browser.waitForText("c.pdf");
   await browser.click("Gallery");
   const hasLoaded = (selector) => document.querySelector(selector).naturalWidth > 0;
   await browser.waitFor(hasLoaded, "[role=option][aria-label='a.jpg'] img");
-  await browser.click("a.jpg");
+  await openTile(browser, "a.jpg");
   await browser.waitFor(hasLoaded, "[role=dialog] img[alt='a.jpg']");
   await browser.click("Close");
-  await browser.click("b.webm");
+  await openTile(browser, "b.webm");
   await browser.waitFor(() => {
     const video = document.querySelector("video");
     return video.ended && video.videoWidth > 0;
   });
   await browser.click("Close");
-  await browser.click("c.pdf");
+  await openTile(browser, "c.pdf");
   await browser.waitForText("The tenant shall pay");
   await browser.click("Close");
 }
@@ -88,7 +100,7 @@ for (const engine of Object.keys(engines)) {
       await browser.deleteCookies();
       await browser.open(link);
       await viewFiles(browser);
-      await browser.click("a.jpg");
+      await openTile(browser, "a.jpg");
       await browser.click("Download");
       const photo = await readFile(local("a.jpg"));
       await until("the download", async () => photo.equals(await readFile(join(home, "a.jpg"))));

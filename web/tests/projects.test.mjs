@@ -114,7 +114,7 @@ test("logging out forgets the names of folders", async () => {
   const page = await open(anna, "/p/home");
   await page.evaluate(() => localStorage.setItem("views", '[["home/Taxes","wall"]]'));
   await button(page, "Account: anna").click();
-  await page.getByRole("menuitem", { name: "Log out" }).click();
+  await Promise.all([page.waitForEvent("load"), page.getByRole("menuitem", { name: "Log out" }).click()]);
   await page.getByRole("heading", { name: "Log in" }).waitFor();
   assert.equal(await page.evaluate(() => localStorage.getItem("views")), null);
 });
