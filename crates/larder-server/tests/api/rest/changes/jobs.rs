@@ -108,12 +108,17 @@ fn restore_stops_when_its_user_loses_access() {
     }
     // Copying an earlier state of the folder takes several commits, and does not check access by itself.
     let (resume, wait) = mpsc::channel();
-    world.faults.before_next_commit(Box::new(move || wait.recv().expect("the test resumes the commit")));
+    let (report_blocked, blocked) = mpsc::channel();
+    world.faults.before_next_commit(Box::new(move || {
+        report_blocked.send(()).expect("the test waits");
+        wait.recv().expect("the test resumes the commit");
+    }));
     let body = json!({ "path": "a", "at": "2100-01-01T00:00:00Z", "to": "b" });
     let prefer = [("Prefer", "respond-async")];
     let response = send(&world, Ok(&ed), "POST /api/projects/home/versions/restore", &prefer, &body);
     let job = response.header("location").expect("the job has a URL");
-    state(&world, &ed, job, |state| state["done"].as_u64() >= Some(1000));
+    // Progress is reported before the commit, so waiting for progress could block the role change instead.
+    blocked.recv_timeout(Duration::from_secs(60)).expect("the restore commits");
 
     std::thread::scope(|scope| {
         let resume = resume;
