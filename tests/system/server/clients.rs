@@ -345,7 +345,7 @@ fn java_reads_an_archive_as_a_stream() {
 
 #[test]
 fn players_and_pipes_can_pause_beyond_the_client_timeout() {
-    if let Some(reason) = missing_requirement(false, &["ffmpeg", "curl"]) {
+    if let Some(reason) = missing_requirement(false, &["ffmpeg", "mpv", "curl"]) {
         return skip(&reason);
     }
     let env = TestEnv::new().with_args(&["--client-timeout", "2"]);
@@ -353,10 +353,9 @@ fn players_and_pipes_can_pause_beyond_the_client_timeout() {
     server.client().ok("PUT", "/dav/home/sound", &[], &vec![7; 24_000_000]);
     let (_, link) = super::shares::share(&env, &["home/sound"]);
     let script = r#"
-        play() {
-            ffmpeg -nostdin -v error -f s32le "$@" -c copy -f s32le - |
-                { dd bs=1 count=1 status=none; sleep 5; cat; } | wc -c
-        }
+        pause() { { dd bs=1 count=1 status=none; sleep 5; cat; } | wc -c; }
+        play() { ffmpeg -nostdin -v error -f s32le "$@" -c copy -f s32le - | pause; }
+        mpv --no-config --no-terminal --stream-lavf-o=reconnect=0 --stream-dump=/dev/stdout "$3/sound" | pause &
         play -headers "$1" -i "$2/sound" &
         play -i "$3/sound" &
         { echo one; sleep 5; echo two; } | curl -fsS -H "$1" -T - "$2/piped"
@@ -365,7 +364,7 @@ fn players_and_pipes_can_pause_beyond_the_client_timeout() {
     let header = format!("Authorization: {}", server.client().authorization());
     let link = format!("http://{}{link}", server.address());
     let played = process::ok("sh", &["-c", script, "sh", &header, &url(&server), &link], TIMEOUT_SECS);
-    assert_eq!(played.stdout, "24000000\n24000000\n", "{played}");
+    assert_eq!(played.stdout, "24000000\n".repeat(3), "{played}");
     assert_eq!(server.client().ok("GET", "/dav/home/piped", &[], b"").text(), "one\ntwo\n");
     server.stop();
 }
