@@ -21,8 +21,8 @@ use unicode_normalization::UnicodeNormalization;
 /// The maximum number of projects per user. Deleted projects count if the user pays for them, so that a
 /// single user cannot exhaust the [server's project limit](crate::projects).
 const MAX_PROJECTS_PER_USER: usize = 1000;
-/// The folders to which Nextcloud's iOS and Android apps upload photos by default.
-const PHONE_FOLDERS: [&str; 2] = ["Photos", "InstantUpload"];
+/// The folders to which Nextcloud's iOS and Android apps upload photos by default, in English and German.
+const PHONE_FOLDERS: [&str; 3] = ["Photos", "InstantUpload", "SofortUpload"];
 /// The number of random characters (5 bits each) in a project ID, after the `p` prefix.
 pub(crate) const PROJECT_ID_CHARS: usize = 15;
 
@@ -270,9 +270,16 @@ impl Access {
         let private = self.records.account(user)?.and_then(|stored| stored.record.private_project);
         if let Some(private) = private
             && let Some(drive) = existing(self.drives.open(private))?
-            && existing(drive.lookup(NodeId::ROOT, &Name::new(label.as_str())?))?.is_some()
         {
-            return self.shared_label(user, project);
+            // WebDAV also finds a project under the other Unicode normalizations of its name.
+            let spellings: [String; 3] = [label.clone(), label.nfc().collect(), label.nfd().collect()];
+            for spelling in spellings {
+                if let Ok(name) = Name::new(spelling)
+                    && existing(drive.lookup(NodeId::ROOT, &name))?.is_some()
+                {
+                    return self.shared_label(user, project);
+                }
+            }
         }
         Ok(label)
     }

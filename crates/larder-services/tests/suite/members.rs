@@ -431,7 +431,7 @@ fn add_rejects_unknown_users_and_existing_members() {
 
 #[test]
 fn new_members_never_see_a_project_as_a_phone_folder() {
-    for name in ["Photos", "InstantUpload"] {
+    for name in ["Photos", "InstantUpload", "SofortUpload"] {
         let (services, _) = services();
         let [ann, ben] = users(&services, ["ann", "ben"]);
         let project = add_project(&services, &ben, name).id;
@@ -439,4 +439,18 @@ fn new_members_never_see_a_project_as_a_phone_folder() {
         assert_eq!(names(&services, &ann), [format!("{name} (shared)").as_str(), "private"]);
         assert_eq!(names(&services, &ben), [name, "private"]);
     }
+}
+
+#[test]
+fn phone_folder_is_protected_in_every_unicode_normalization() -> Result<()> {
+    let (composed, decomposed) = ("C\u{e1}mara", "Ca\u{301}mara");
+    for (used, shared) in [(composed, decomposed), (decomposed, composed)] {
+        let (services, _) = services();
+        let [ann, ben] = users(&services, ["ann", "ben"]);
+        write(&services.access().open_project(&ann, "private", ProjectAction::Read)?.drive, used, 1)?;
+        let project = add_project(&services, &ben, shared).id;
+        let member = set_role(&services, &ben, &project, "ann", Role::Editor)?;
+        assert_eq!(member.label, format!("{shared} (shared)"));
+    }
+    Ok(())
 }
