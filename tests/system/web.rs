@@ -46,7 +46,9 @@ fn check(subject: &str) {
     }
     let mut command = in_own_network("node").unwrap_or_else(|| Command::new("node"));
     command.current_dir(web_dir()).args(["--test", &format!("tests/{subject}.test.mjs")]);
-    process::run(command.env("LARDER_BIN", binary()), TIMEOUT_SECS).ok();
+    let output = process::run(command.env("LARDER_BIN", binary()), TIMEOUT_SECS);
+    // `ok` shows only the last lines, but Node reports an error before its stack and the remaining flows.
+    assert!(output.code() == 0, "{output}\nFull output:\n{}\n{}", output.stdout, output.stderr);
 }
 
 #[test]
