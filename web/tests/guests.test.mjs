@@ -7,7 +7,7 @@ import { readFile, writeFile } from "node:fs/promises";
 import { createServer, request } from "node:http";
 import { join } from "node:path";
 import { after, afterEach, before, test } from "node:test";
-import { assertNoFaults, closeWithEscape, logIn, startBrowser } from "./browser.mjs";
+import { assertNoFaults, closeWithEscape, logIn, routeFirst, startBrowser } from "./browser.mjs";
 import { addAsGuest, seedDrive } from "./household.mjs";
 import { nameAt, startServer } from "./server.mjs";
 
@@ -135,6 +135,29 @@ async function startProxy() {
   await once(proxy.unref().listen(0, "127.0.0.1"), "listening");
   return { url: `http://127.0.0.1:${proxy.address().port}`, offsets, stalled: once(proxy, "stalled") };
 }
+
+test("an upload does not start over if the request for its offset fails", async () => {
+  await server.send("MKCOL", "/dav/home/Resumed");
+  const page = await openLink({ path: "Resumed", kind: "upload" }, { hasWorker: false });
+  // The responses to the PATCH and to the HEAD after it are lost.
+  const loseResponse = (route) => route.fetch().then(() => route.fulfill({ status: 502 }));
+  await routeFirst(page, "**/tus/*", loseResponse, 2);
+  let created = 0;
+  page.on("request", (sent) => (created += Number(sent.method() === "POST")));
+  await addAsGuest(page, [file("a.txt", 10)]);
+  await page.getByText("1 file arrived").waitFor();
+  assert.deepEqual([created, await namesIn("home", "Resumed")], [1, ["a.txt"]]);
+});
+
+test("a file that is added again during its upload is sent once", async () => {
+  await server.send("MKCOL", "/dav/home/Twice");
+  const path = join(server.data, "..", "twice.txt");
+  await writeFile(path, "hello");
+  const page = await openLink({ path: "Twice", kind: "upload" });
+  await addAsGuest(page, [path, path]);
+  await page.getByText("files arrived").waitFor();
+  assert.deepEqual(await namesIn("home", "Twice"), ["twice.txt"]);
+});
 
 test("a guest learns which files did not fit, and can try them again", async () => {
   const setQuota = (quota) =>

@@ -96,6 +96,7 @@ export function GuestUploads(props: { link: GuestLink }) {
 
 /** Guests can neither look up files nor create folders. The server gives each file a free name instead. */
 function startQueue(link: GuestLink, onArrived: (file: ArrivedFile) => void) {
+  const running = new Map<string, Promise<void>>();
   return uploadQueue({
     lookup: async (_, paths) => paths.map(() => null),
     uploadBundle: async () => [],
@@ -106,12 +107,19 @@ function startQueue(link: GuestLink, onArrived: (file: ArrivedFile) => void) {
       // Remember what this tab has sent, so that adding the same files after a reload creates no duplicates.
       const { project, path, file } = upload;
       const key = ["sent", project, path, file.size, file.lastModified].join("\n");
+      // The same file may have been added twice.
+      while (running.has(key)) await running.get(key)!.catch(() => {});
       const wasSentEarlier = sessionStorage.getItem(key) !== null;
       try {
-        if (!wasSentEarlier) await uploadOnce(upload, signal, onProgress);
+        if (!wasSentEarlier) {
+          running.set(key, uploadOnce(upload, signal, onProgress));
+          await running.get(key);
+        }
       } catch (error) {
         if (error instanceof Problem) error.message = explain(error, link.by);
         throw error;
+      } finally {
+        running.delete(key);
       }
       sessionStorage.setItem(key, "");
       onArrived({ file, wasSentEarlier });
