@@ -133,7 +133,7 @@ impl Listing {
         Ok(SortedPage { items, next, offset, total })
     }
 
-    /// Like [`Listing::page`], but for entries that the caller has read, such as those of a past time.
+    /// Like [`Listing::page`], but for entries that the caller has read, for example from the history.
     pub fn page_of(
         &self,
         all: &[DirEntry],
