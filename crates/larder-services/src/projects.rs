@@ -22,13 +22,14 @@ use std::sync::Arc;
 /// The maximum length of a project name, in bytes. The name that a member sees may have a numeric suffix on
 /// top of this.
 const MAX_NAME_BYTES: usize = 100;
-/// The maximum number of projects on a server, excluding `home` but including deleted projects.
+/// The maximum number of projects on a server, including deleted projects. `home` and private projects do not
+/// count, so that sign-ups cannot use up the limit.
 const MAX_PROJECTS: u64 = 10_000;
 /// How long a deleted project can be restored: 30 days.
 pub(crate) const RESTORE_WINDOW_NS: i64 = 30 * DAY_NS;
 /// The grace period before a shorter history retention takes effect: 7 days.
 const HISTORY_GRACE_NS: i64 = 7 * DAY_NS;
-/// The name of the guard record (a shared counter) that counts the projects other than `home`.
+/// The name of the guard record (a shared counter) that counts projects toward [`MAX_PROJECTS`].
 pub(crate) const PROJECTS_GUARD: &str = "projects";
 /// The name of the guard record that stores the last assigned project number. Numbers are never reused.
 const LAST_NUMBER_GUARD: &str = "last-project";
@@ -122,11 +123,16 @@ impl Projects {
         if count_guard.record.count >= MAX_PROJECTS {
             return Err(Error::denied(format!("this server has {MAX_PROJECTS} projects: remove one first")));
         }
+        changes.set_count(&count_guard, count_guard.record.count + 1);
+        self.allocate_uncounted(changes, name)
+    }
+
+    /// Like [`Projects::allocate`], but the project does not count toward [`MAX_PROJECTS`].
+    fn allocate_uncounted(&self, changes: &mut RecordChanges, name: String) -> Result<ProjectRecord> {
         let last_number = self.records.guard(LAST_NUMBER_GUARD)?;
         let number = u32::try_from(last_number.record.count + 1).map(ProjectNumber);
         let number = number.map_err(|_| Error::denied("this server has run out of project numbers"))?;
         let id = format!("p{}", random_chars(self.random, PROJECT_ID_CHARS));
-        changes.set_count(&count_guard, count_guard.record.count + 1);
         changes.set_count(&last_number, u64::from(number.0));
         Ok(ProjectRecord::new(number, id, name))
     }
@@ -135,7 +141,7 @@ impl Projects {
     /// one, so the first call creates it. This does not check whether a caller's credentials cover the
     /// project.
     ///
-    /// Returns `None` if the user has deleted or shared the project, or has a quota of 0 and never had one.
+    /// Returns `None` if the user has deleted or shared the project.
     ///
     /// # Errors
     /// `NotFound` for an unknown user; `Denied` if the user has too many projects; catalog errors.
@@ -155,17 +161,13 @@ impl Projects {
     }
 
     /// Adds the creation of a private project to `changes`, which must also store `account`. Returns false if
-    /// the user has had one before, has a quota of 0 (see [`Projects::add`]), or the server has too many
-    /// projects.
+    /// the user has had one before.
     pub(crate) fn add_private(&self, changes: &mut RecordChanges, account: &mut Account) -> Result<bool> {
-        if account.private_project.is_some()
-            || account.quota_bytes == Some(0)
-            || self.records.guard(PROJECTS_GUARD)?.record.count >= MAX_PROJECTS
-        {
+        if account.private_project.is_some() {
             return Ok(false);
         }
         let user = &account.name;
-        let mut project = self.allocate(changes, PRIVATE_LABEL.to_owned())?;
+        let mut project = self.allocate_uncounted(changes, PRIVATE_LABEL.to_owned())?;
         self.members.join(changes, &mut project, user, Role::Owner)?;
         // Admins see the private projects of all users, and have to tell them apart.
         project.name = format!("{user} ({PRIVATE_LABEL})");
@@ -398,13 +400,14 @@ impl Projects {
             remaining_bytes = quota_bytes.saturating_sub(used_bytes);
         } else {
             let projects = self.access.visible_projects(caller)?;
-            // Skip unreadable projects, so that they do not lock the user out of the others.
-            for usage in projects
-                .iter()
-                .filter_map(|project| self.drives.open(project.number).ok()?.quota().usage().ok())
-            {
+            for project in projects.iter() {
+                // Skip unreadable projects, so that they do not lock the user out of the others.
+                let usage = self.drives.open(project.number).and_then(|drive| drive.quota().usage());
+                let Ok(usage) = usage else { continue };
                 used_bytes = used_bytes.saturating_add(usage.used_bytes);
-                remaining_bytes = remaining_bytes.saturating_add(usage.available_bytes);
+                if self.drives.require_storage(project.number).is_ok() {
+                    remaining_bytes = remaining_bytes.saturating_add(usage.available_bytes);
+                }
             }
         }
         Ok(QuotaSpace { used_bytes, available_bytes: remaining_bytes.min(self.home.quota().free_bytes()?) })

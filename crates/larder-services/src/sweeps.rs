@@ -138,7 +138,9 @@ impl Services {
             ..AuditEvent::default()
         });
         changes.remove(&project);
-        changes.set_count(&count_guard, count_guard.record.count.saturating_sub(1));
+        if project.record.created_for.is_none() {
+            changes.set_count(&count_guard, count_guard.record.count.saturating_sub(1));
+        }
         self.records.commit(changes)
     }
 }

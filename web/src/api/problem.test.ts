@@ -9,6 +9,7 @@ test("a known code is explained in the active language, with its parameters", ()
   const body = { code: "quota-exceeded", detail: "the quota is 5000000 bytes", params: { max: 5_000_000 } };
   activate("en", en);
   expect(Problem.from(507, body).message).toMatch(/^Not enough space \(the limit is 5.*MB\)\. Delete/);
+  expect(Problem.from(507, { ...body, params: { max: 0 } }).message).toContain("Ask an admin for storage");
   activate("de", de);
   expect(Problem.from(507, body).message).toMatch(/^Der Platz reicht nicht \(erlaubt sind 5.*MB\)\. Lösche/);
   expect(Problem.from(507, body).message).not.toContain("quota");

@@ -200,7 +200,9 @@ export const core: CoreTexts = {
       "too-large": "Das ist zu groß für den Server. Frage deinen Admin.",
       "no-space": "Die Festplatte des Servers ist voll. Frage deinen Admin.",
       "quota-exceeded": ({ max }) =>
-        `Der Platz reicht nicht${max ? ` (erlaubt sind ${formatSize(max)})` : ""}. Lösche Dateien oder bitte um mehr Platz.`,
+        max === 0
+          ? "Dieses Projekt hat keinen Speicherplatz. Bitte einen Admin darum."
+          : `Der Platz reicht nicht${max ? ` (erlaubt sind ${formatSize(max)})` : ""}. Lösche Dateien oder bitte um mehr Platz.`,
       "rate-limited": "Zu viele Versuche. Versuche es später noch einmal.",
       unavailable: "Das ist gerade nicht erreichbar. Versuche es später noch einmal.",
       "invalid-credentials": "Name oder Passwort ist falsch.",

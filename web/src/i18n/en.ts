@@ -204,7 +204,9 @@ export const core = {
       "too-large": "This is too large for the server. Ask your admin.",
       "no-space": "The server’s disk is full. Ask your admin.",
       "quota-exceeded": ({ max }: ProblemParams) =>
-        `Not enough space${max ? ` (the limit is ${formatSize(max)})` : ""}. Delete files, or ask for more space.`,
+        max === 0
+          ? "This project has no storage. Ask an admin for storage."
+          : `Not enough space${max ? ` (the limit is ${formatSize(max)})` : ""}. Delete files, or ask for more space.`,
       "rate-limited": "Too many attempts. Try again later.",
       unavailable: "This is not available right now. Try again later.",
       "invalid-credentials": "Wrong name or password.",

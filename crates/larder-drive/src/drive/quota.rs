@@ -64,6 +64,14 @@ pub trait SharedQuota: Send + Sync {
         true
     }
 
+    /// Checks that the project has been granted any storage. Reads at most a few records.
+    ///
+    /// # Errors
+    /// `QuotaExceeded` if the shared quota is 0.
+    fn require_storage(&self) -> Result<()> {
+        Ok(())
+    }
+
     /// Returns a lower bound for this project's size limit, or [`NO_QUOTA`]. Does not scan files.
     fn limit_lower_bound(&self) -> Result<u64>;
 
@@ -268,14 +276,25 @@ impl Quota {
         if limit == self.own_limit() {
             return error.with_params(ErrorParams::max(limit));
         }
+        if let Err(no_storage) = self.require_storage() {
+            return no_storage;
+        }
         let message = "the owner who pays for this project is out of space";
         Error::new(ErrorKind::QuotaExceeded, message)
+    }
+
+    fn require_storage(&self) -> Result<()> {
+        self.shared.as_ref().map_or(Ok(()), |shared| shared.require_storage())
     }
 
     /// Returns the quota precondition for committing `ops`. Can take minutes, so callers must not hold locks.
     pub(super) fn size_precondition(&self, ops: &[Op]) -> Result<Option<Expect>> {
         if !self.may_limit() {
             return Ok(None);
+        }
+        // Folders and empty files take space too, although no quota counts them.
+        if ops.iter().any(|op| matches!(op, Op::Create { .. })) {
+            self.require_storage()?;
         }
         let mut growth_bytes = ops.iter().map(Op::content_bytes).fold(0, u64::saturating_add);
         if ops.iter().any(|op| op.restored_node().is_some()) {

@@ -151,6 +151,15 @@ impl Access {
         })
     }
 
+    /// Checks that owning `project` entitles the caller to find and invite people. Anyone who signs up owns a
+    /// private project, so a project without storage does not count.
+    ///
+    /// # Errors
+    /// `QuotaExceeded` if the payer has a quota of 0 and the caller is not an admin; catalog errors.
+    pub(crate) fn check_can_invite(&self, caller: &Caller, project: ProjectNumber) -> Result<()> {
+        if caller.is_admin() { Ok(()) } else { self.drives.require_storage(project) }
+    }
+
     /// Checks that the caller may add `user` as a member without an invitation. The caller must be an admin
     /// or already share a project with the user, because strangers could otherwise flood the user's project
     /// list and devices. Non-admins also need an invitation once the user is in 100 projects.

@@ -21,8 +21,8 @@ impl Accounts {
     /// `prefix`, ignoring case. Only admins and project owners, who can invite others, may search.
     ///
     /// # Errors
-    /// `Denied` for a non-admin who owns no project, and for a token that only gives access to files; catalog
-    /// errors.
+    /// `Denied` for a non-admin who owns no project with storage, and for a token that only gives access to
+    /// files; catalog errors.
     pub fn search(
         &self,
         caller: &Caller,
@@ -31,8 +31,9 @@ impl Accounts {
         limit: usize,
     ) -> Result<RecordPage<Account>> {
         caller.require_self_management()?;
-        let is_owner =
-            self.access.visible_projects(caller)?.iter().any(|project| project.role == Role::Owner);
+        let is_owner = self.access.visible_projects(caller)?.iter().any(|project| {
+            project.role == Role::Owner && self.access.check_can_invite(caller, project.number).is_ok()
+        });
         if !is_owner && !caller.is_admin() {
             return Err(Error::denied("only project owners may search for users"));
         }

@@ -265,9 +265,6 @@ impl Accounts {
         if let Some(display_name) = &change.display_name {
             after.display_name = parse_display_name(display_name)?;
         }
-        if before.quota_bytes == Some(0) {
-            self.projects.add_private(&mut changes, &mut after)?;
-        }
         if let Some(email) = change.email {
             self.check_email(&before.name, email.as_deref())?;
             after.email = email;

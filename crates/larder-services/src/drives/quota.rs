@@ -8,7 +8,7 @@
 
 use super::Drives;
 use crate::records::{ProjectRecord, Versioned, unknown_project};
-use larder_core::{ProjectNumber, Result};
+use larder_core::{Error, ErrorKind, ErrorParams, ProjectNumber, Result};
 use larder_drive::{Drive, NO_QUOTA, SharedQuota};
 use larder_store::catalog::RecordRange;
 use parking_lot::Mutex;
@@ -28,6 +28,10 @@ impl SharedQuota for PayerQuota {
     fn may_limit(&self) -> bool {
         let is_limited = |share: Arc<QuotaShare>| share.quota_bytes != NO_QUOTA;
         self.drives.upgrade().is_some_and(|drives| drives.quota_share(self.project).map_or(true, is_limited))
+    }
+
+    fn require_storage(&self) -> Result<()> {
+        self.drives.upgrade().map_or(Ok(()), |drives| drives.require_storage(self.project))
     }
 
     fn limit_lower_bound(&self) -> Result<u64> {
@@ -59,6 +63,22 @@ impl QuotaShare {
 }
 
 impl Drives {
+    /// Checks that the payer of `project`, if any, has been granted storage.
+    ///
+    /// # Errors
+    /// `QuotaExceeded` if the payer has a quota of 0; catalog errors.
+    pub(crate) fn require_storage(&self, project: ProjectNumber) -> Result<()> {
+        if self.quota_share(project)?.quota_bytes > 0 {
+            return Ok(());
+        }
+        // WebDAV clients show only the message, so it includes the next step.
+        let error =
+            Error::new(ErrorKind::QuotaExceeded, "this project has no storage: ask an admin for storage");
+        Err(error
+            .with_params(ErrorParams::max(0))
+            .with_hint("admins use `larder user change NAME --quota SIZE`"))
+    }
+
     /// Returns the total size of the projects that `user` pays for, as reported by the frontends, saturating
     /// at 2^64 - 1. Deleted projects do not count.
     ///

@@ -72,7 +72,7 @@ impl Invites {
     /// # Errors
     /// Errors from [`authorize`]; `NotFound` for an unknown project; `Denied` if the user has not
     /// authenticated recently, or the project has 100 invitations; `Invalid` if the expiry or number of uses
-    /// is out of range; catalog errors.
+    /// is out of range; `QuotaExceeded` if the project has no storage; catalog errors.
     pub fn create(
         &self,
         caller: &Caller,
@@ -81,6 +81,7 @@ impl Invites {
     ) -> Result<Prepared<(InviteRecord, String)>> {
         let found = self.access.resolve(caller, project)?;
         authorize(caller, found.number, found.role, ProjectAction::Manage)?;
+        self.access.check_can_invite(caller, found.number)?;
         // Otherwise someone with stolen credentials could invite themselves and keep the new account.
         self.callers.require_recent_login(caller)?;
         let expires = self.validate_expiry(time::parse_optional("expires", request.expires.as_deref())?)?;

@@ -135,12 +135,13 @@ impl Logins {
             if self.linked_account(identity)?.is_some() {
                 return Err(already_linked_error());
             }
-            let account = Account {
+            let mut account = Account {
                 quota_bytes: Some(0),
                 identities: vec![self.new_link(identity)],
                 ..new_account(name, ServerRole::User, unmatchable_hash(self.random))
             };
             let mut changes = RecordChanges::default();
+            self.projects.add_private(&mut changes, &mut account)?;
             self.accounts.insert_account(&mut changes, &account, None)?;
             changes.audit(home_event(&identity.caller(&account), "user-added", name));
             self.records.commit(changes)

@@ -1,8 +1,11 @@
 //! Tests when users get a private project, and what happens to it later.
 
-use crate::support::{PASSWORD, error_kind, log_in, operator, services, set_role, users};
-use larder_core::{ErrorKind, Role};
-use larder_services::{ADMIN, Caller, HOME, NewInvite, ProjectAction, Services, SignUp, UserChange};
+use crate::support::{PASSWORD, error_kind, log_in, operator, services, set_role, users, write};
+use larder_core::{ErrorKind, Name, NodeId, Role};
+use larder_drive::{Actor, Frontend};
+use larder_services::{
+    ADMIN, Caller, HOME, NewInvite, ProjectAction, Services, SignUp, UserChange, VerifiedIdentity,
+};
 
 fn project_names(services: &Services, user: &str) -> Vec<String> {
     let projects = services.access().visible_projects(&Caller::operator(user)).expect("they are readable");
@@ -10,7 +13,7 @@ fn project_names(services: &Services, user: &str) -> Vec<String> {
 }
 
 #[test]
-fn every_user_who_may_store_files_gets_a_private_project() {
+fn every_user_gets_a_private_project() {
     let (services, _) = services();
     let [ann] = users(&services, ["ann"]);
     assert_eq!(project_names(&services, "ann"), ["private"]);
@@ -34,13 +37,46 @@ fn every_user_who_may_store_files_gets_a_private_project() {
             .expect("the user is added");
     }
     assert_eq!(project_names(&services, "ben"), [HOME, "private"]);
-    assert_eq!(services.projects().private_project("guest").expect("it is readable"), None, "the quota is 0");
-    let logged_in = log_in(&services, "guest").expect("the password is right");
-    assert_eq!(error_kind(services.accounts().search(&logged_in, "a", None, 1)), ErrorKind::Denied);
+    assert_eq!(project_names(&services, "guest"), [HOME, "private"]);
+    let guest = log_in(&services, "guest").expect("the password is right");
+    assert_eq!(error_kind(services.accounts().search(&guest, "a", None, 1)), ErrorKind::Denied);
+    let invite = services.invites().create(&guest, "private", &NewInvite::default());
+    assert_eq!(error_kind(invite), ErrorKind::QuotaExceeded);
+}
+
+#[test]
+fn private_project_stays_empty_until_an_admin_grants_storage() {
+    let (services, _) = services();
+    let identity = VerifiedIdentity {
+        issuer: "issuer".into(),
+        subject: "subject".into(),
+        email: None,
+        label: "label".into(),
+        client: None,
+    };
+    services.logins().sign_up_with_identity(&identity, "guest").expect("the user is added");
+    let handle = services.access().open_project(&Caller::operator("guest"), "private", ProjectAction::Write);
+    let drive = handle.expect("the project exists").drive;
+    let actor = Actor::new(Frontend::Dav, 0, 0, "guest");
+    let attempts = || {
+        let name = Name::new("folder").expect("the name is valid");
+        let folder = drive.make_folder(&actor, NodeId::ROOT, name, 0o755).map(drop);
+        [folder, drive.quota().check_room(1), write(&drive, "empty", 0), write(&drive, "file", 1)]
+    };
+    for attempt in attempts() {
+        let error = attempt.expect_err("the quota is 0");
+        assert_eq!(error.kind(), ErrorKind::QuotaExceeded);
+        assert!(error.to_string().contains("ask an admin for storage"), "{error}");
+    }
+    let space = services.projects().user_space(&Caller::operator("guest")).expect("it is readable");
+    assert_eq!(space.available_bytes, 0);
+    assert_eq!(services.records().guard("projects").expect("it is readable").record.count, 0);
     let guest = services.records().user("guest").expect("the user exists");
     let change = UserChange { quota: Some(Some(1)), ..UserChange::default() };
-    services.accounts().change(&admin, &guest, change).expect("the quota is set");
-    assert_eq!(project_names(&services, "guest"), [HOME, "private"]);
+    services.accounts().change(&operator(), &guest, change).expect("the quota is set");
+    for attempt in attempts() {
+        attempt.expect("there is room");
+    }
 }
 
 #[test]

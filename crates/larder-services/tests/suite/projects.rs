@@ -231,9 +231,9 @@ fn purge_removes_all_keys() {
     assert_eq!(error_kind(services.projects().restore(&ann, &work.id)), ErrorKind::NotFound);
     assert_eq!(error_kind(services.projects().restore(&operator(), &work.id)), ErrorKind::NotFound);
     assert!(listed(&services, &operator(), true).is_empty() && listed(&services, &ann, true).is_empty());
-    assert_eq!(services.records().guard("projects").expect("the record is readable").record.count, 3);
-    services.sweep().expect("the purge finishes");
     assert_eq!(services.records().guard("projects").expect("the record is readable").record.count, 2);
+    services.sweep().expect("the purge finishes");
+    assert_eq!(services.records().guard("projects").expect("the record is readable").record.count, 1);
     assert_eq!(count_keys(work.number), 0);
     assert!(count_keys(photos.number) > 0);
 

@@ -263,6 +263,22 @@ fn android_uploads_photos_to_the_private_project() {
     assert_eq!(send(&mut phone, &format!("MKCOL {EVE_FILES}/New"), &[], "").status, 404, "not a phone");
 }
 
+#[test]
+fn photo_upload_without_storage_says_to_ask_an_admin() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let added = env.json(&["user", "add", "eve", "--quota", "0B"], TIMEOUT_SECS);
+    let password = added["password"].as_str().expect("there is a password");
+    let mut eve = Client::new(server.address(), "eve", password);
+    let mut phone = Client::new(server.address(), "eve", &super::app_password(&mut eve));
+    for (method, path, body) in [("MKCOL", "InstantUpload/", ""), ("PUT", "private/a.jpg", "photo")] {
+        let response = send(&mut phone, &format!("{method} {EVE_FILES}/{path}"), &[ANDROID], body);
+        let text = String::from_utf8_lossy(&response.body);
+        assert_eq!(response.status, 507, "{method}: {text}");
+        assert!(text.contains("ask an admin for storage"), "{method}: {text}");
+    }
+}
+
 /// Source: nextcloud/ios, `NCAutoUpload.swift`; nextcloud/NextcloudKit, `NextcloudKit+Upload.swift`.
 #[test]
 fn ios_uploads_stay_private_after_joining_a_project_with_the_same_name() {

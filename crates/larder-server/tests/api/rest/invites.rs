@@ -64,7 +64,7 @@ fn anyone_with_an_invitation_can_view_it_and_sign_up() {
     let own = ok(&world, &fay, "GET /api/projects", Value::Null);
     let names: Vec<&Value> =
         own["items"].as_array().expect("there is a list").iter().map(|project| &project["name"]).collect();
-    assert_eq!(names, ["photos"]);
+    assert_eq!(names, ["photos", "private"]);
     assert_eq!(ok(&world, &fay, "GET /api/me", Value::Null)["quota"], 0);
 }
 
