@@ -174,6 +174,7 @@ impl SharedDeps {
         let callers = Callers::new(&deps, &records);
         let hosts = HostDevices::new(&deps, &records);
         let drives = Drives::new(&deps, &records, &hosts);
+        drives.track_documents(ProjectNumber::HOME, &deps.home);
         let recent_views = access::RecentViews::new(deps.clock.clone(), settings.time_zone.clone());
         let access = Access::new(&records, &callers, &drives, recent_views);
         let ServicesDeps { home, clock, random, .. } = deps;

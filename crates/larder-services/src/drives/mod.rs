@@ -108,6 +108,7 @@ impl Drives {
             // restored.
             self.store.enable_read_checks(number);
         }
+        self.track_documents(number, &drive);
         drives.insert(number, drive.clone());
         Ok(drive)
     }
@@ -196,11 +197,6 @@ impl Drives {
         // If the retention period of `home` was shortened earlier, the shorter period may apply by now.
         let mut outcome = self.reload_settings(ProjectNumber::HOME);
         self.records.for_each(|Versioned { record: project, .. }: Versioned<ProjectRecord>| {
-            if !project.is_purged
-                && let Err(error) = self.track_documents(project.number)
-            {
-                tracing::warn!(%error, "failed to update older share links and favorites");
-            }
             if project.number != ProjectNumber::HOME && !project.is_purged {
                 match self.maintain(&project) {
                     Ok(purged) => count += purged,
@@ -280,8 +276,14 @@ impl Drives {
     }
 
     /// Makes the share links and favorites of an older release survive saving. Writes nothing for newer ones.
-    fn track_documents(&self, project: ProjectNumber) -> Result<()> {
-        let drive = self.open(project)?;
+    /// A failure is only logged, because it must not keep the drive from opening.
+    pub(crate) fn track_documents(&self, project: ProjectNumber, drive: &Drive) {
+        if let Err(error) = self.try_track_documents(project, drive) {
+            tracing::warn!(%error, "failed to update older share links and favorites");
+        }
+    }
+
+    fn try_track_documents(&self, project: ProjectNumber, drive: &Drive) -> Result<()> {
         let catalog = drive.catalog();
         let links: Vec<Versioned<ShareLink>> =
             self.records.all(Some(ShareLink::BY_CREATOR), &project_range(project))?;

@@ -513,7 +513,7 @@ fn link_does_not_open_a_purged_file() {
 
 #[test]
 fn links_and_stars_of_an_older_release_survive_saving() {
-    let (services, _) = services();
+    let (services, store) = services();
     let [ann] = users(&services, ["ann"]);
     let project = add_project(&services, &ann, "photos").id;
     let drive = write_files(&services, &ann, &project);
@@ -526,7 +526,10 @@ fn links_and_stars_of_an_older_release_survive_saving() {
     for (key, _) in drive.catalog().records_page(RawTable::Documents, None, 99).expect("they are readable") {
         commit(vec![Op::SetRecord { table: RawTable::Documents, key, value: None }]);
     }
-    services.drives().maintain_projects().expect("nothing fails");
+    let services = store.open().expect("the services restart");
+    let drive = services.access().open_project(&ann, &project, ProjectAction::Read).expect("it opens").drive;
+    let id = |text: &str| drive.lookup(NodeId::ROOT, &name(text)).expect("the file exists").id;
+    let commit = |ops| drive.commit(&actor, Vec::new(), ops, Durability::Process).expect("it is committed");
     for file in ["a", "b"] {
         write(&drive, "tmp", 6).expect("the file is written");
         let [from, to] = ["tmp", file].map(|text| (NodeId::ROOT, name(text)));
