@@ -43,10 +43,8 @@ struct VacatedName {
     author: Option<Author>,
     /// When the author made the change. On an offline device, this is long before the commit.
     changed_at: Timestamp,
-    committed_at: Timestamp,
-    /// True if the node was replaced or renamed to a backup. The commit time then counts too, because a
-    /// device merges a series of saves into the removal of the first file and the creation of the last one.
-    is_start_of_save: bool,
+    /// No longer used, but part of the stored layout.
+    reserved: (Timestamp, bool),
     /// The file that took the name in time, while the node still had a regular name elsewhere.
     successor: Option<NodeId>,
 }
@@ -93,10 +91,16 @@ pub(super) fn follow_changes(txn: &mut Txn<'_>) -> Result<()> {
     let changes = std::mem::take(&mut txn.committed.changes);
     for (index, change) in changes.iter().enumerate() {
         let outcome = match change {
-            CatalogChange::Unlinked { parent, name, node } => {
-                name_lost(txn, *node, (*parent, name.clone()), &changes[..index], &changes[index + 1..])
+            CatalogChange::Unlinked { parent, name, node } => name_lost(
+                txn,
+                *node,
+                (*parent, name.clone()),
+                changed_at(txn, *node, index),
+                &changes[index + 1..],
+            ),
+            CatalogChange::Linked { parent, name, node } => {
+                name_taken(txn, *node, (*parent, name.clone()), changed_at(txn, *node, index))
             }
-            CatalogChange::Linked { parent, name, node } => name_taken(txn, *node, (*parent, name.clone())),
             _ => Ok(()),
         };
         ignore_damage(outcome)?;
@@ -116,12 +120,12 @@ pub(super) fn ignore_damage(outcome: Result<()>) -> Result<()> {
     }
 }
 
-/// Records that `node` lost a name. `before` and `after` are the other changes of the commit.
+/// Records that `node` lost a name. `after` holds the later changes of the commit.
 fn name_lost(
     txn: &mut Txn<'_>,
     node: NodeId,
     location: Location,
-    before: &[CatalogChange],
+    changed_at: Timestamp,
     after: &[CatalogChange],
 ) -> Result<()> {
     let Some(mut document) = load(txn, node)? else { return Ok(()) };
@@ -139,22 +143,17 @@ fn name_lost(
     for vacated in &document.vacated {
         if let Some(successor) = vacated.successor
             && document.location.is_none()
-            && is_near(vacated.changed_at, changed_at(txn, node))
+            && is_near(vacated.changed_at, changed_at)
             && txn.entry(vacated.location.0, &vacated.location.1)? == Some(successor)
             && load(txn, successor)?.is_none()
         {
             return hand_over(txn, document.id, node, successor, vacated.location.clone());
         }
     }
-    let is_start_of_save = match (&document.location, before.last(), after.first()) {
-        (Some((_, name)), ..) => is_backup_name(name, &location.1),
-        (
-            None,
-            Some(CatalogChange::Unlinked { node: a, .. }),
-            Some(CatalogChange::Linked { node: b, .. }),
-        ) => a == b,
-        _ => false,
-    };
+    // The next file with a backup's name may be the backup of an unrelated file.
+    if document.vacated.iter().any(|vacated| is_backup_name(&location.1, &vacated.location.1)) {
+        return store(txn, node, &document);
+    }
     document.vacated.retain(|vacated| vacated.location != location);
     if document.vacated.len() == MAX_VACATED_NAMES
         && let Some(oldest) = document.vacated.pop()
@@ -165,9 +164,8 @@ fn name_lost(
     let vacated = VacatedName {
         location,
         author: txn.author.clone(),
-        changed_at: changed_at(txn, node),
-        committed_at: txn.at,
-        is_start_of_save,
+        changed_at,
+        reserved: (Timestamp(0), false),
         successor: None,
     };
     document.vacated.insert(0, vacated);
@@ -175,7 +173,7 @@ fn name_lost(
 }
 
 /// Records that node `id` got a name, and gives it the document that had the name if this completes a save.
-fn name_taken(txn: &mut Txn<'_>, id: NodeId, location: Location) -> Result<()> {
+fn name_taken(txn: &mut Txn<'_>, id: NodeId, location: Location, changed_at: Timestamp) -> Result<()> {
     if let Some(mut own) = load(txn, id)? {
         // The node is a document itself, so it is not a new version of another one.
         txn.write(name_key(&location), None);
@@ -193,9 +191,8 @@ fn name_taken(txn: &mut Txn<'_>, id: NodeId, location: Location) -> Result<()> {
     };
     // A new file took the name when it was created, however long it then took to write and upload.
     let is_new = txn.node_before(id)?.is_none_or(|before| before.draft);
-    let is_in_time = is_near(vacated.changed_at, changed_at(txn, id))
-        || (is_new && is_near(vacated.changed_at, file.btime))
-        || (vacated.is_start_of_save && is_near(vacated.committed_at, txn.at));
+    let is_in_time =
+        is_near(vacated.changed_at, changed_at) || (is_new && is_near(vacated.changed_at, file.btime));
     if !is_in_time || vacated.author != txn.author {
         return Ok(());
     }
@@ -231,7 +228,7 @@ fn release_name(txn: &mut Txn<'_>, node: NodeId, location: &Location) -> Result<
 
 /// Returns true if editors use `name` for a previous version of `original`, such as `a.txt~`, `a.blend1`,
 /// `a.bak` or `~WRL0001.tmp`.
-fn is_backup_name(name: &Name, original: &Name) -> bool {
+pub fn is_backup_name(name: &Name, original: &Name) -> bool {
     let [name, original] = [name, original].map(|name| name.as_bytes().to_ascii_lowercase());
     // Without an extension, a longer name is more likely a real one: `notes` becomes `notes 2025`.
     let has_added_suffix = original.contains(&b'.') && name.starts_with(&original);
@@ -240,8 +237,9 @@ fn is_backup_name(name: &Name, original: &Name) -> bool {
     name != original && (has_added_suffix || has_backup_suffix || name.starts_with(b"~"))
 }
 
-fn changed_at(txn: &Txn<'_>, node: NodeId) -> Timestamp {
-    txn.device_ctimes.get(&node).copied().unwrap_or(txn.at)
+/// Returns when the author made the commit's change number `index`. One commit can hold days of offline work.
+fn changed_at(txn: &Txn<'_>, node: NodeId, index: usize) -> Timestamp {
+    txn.device_ctimes.range((node, 0)..=(node, index)).next_back().map_or(txn.at, |(_, time)| *time)
 }
 
 fn is_near(a: Timestamp, b: Timestamp) -> bool {

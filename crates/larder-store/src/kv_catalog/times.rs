@@ -13,7 +13,8 @@ use larder_core::{Result, Timestamp};
 
 /// Accepts the timestamps of nodes that are still in the state the device last saw.
 pub(super) fn accept(txn: &mut Txn<'_>, device_times: Vec<NodeTimes>) -> Result<()> {
-    txn.device_ctimes.extend(device_times.iter().map(|times| (times.node, times.ctime)));
+    let next_change = txn.committed.changes.len();
+    txn.device_ctimes.extend(device_times.iter().map(|times| ((times.node, next_change), times.ctime)));
     let max_ctime = txn.at.0.saturating_add(MAX_CLOCK_SKEW_NS);
     for times in device_times.into_iter().filter(|times| times.ctime.0 <= max_ctime) {
         let before = txn.find_node(times.node)?;

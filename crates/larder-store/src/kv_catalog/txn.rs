@@ -58,8 +58,9 @@ pub struct Txn<'a> {
     pub(super) is_local: bool,
     /// Timestamps that are applied at the end of the commit to the nodes that it has changed.
     pub(super) times: Vec<AcceptedTimes>,
-    /// When a device last changed each node, by its own clock, whether or not the time was accepted.
-    pub(super) device_ctimes: HashMap<NodeId, Timestamp>,
+    /// When a device changed each node, by its own clock, whether or not the time was accepted.
+    /// The key includes the index of the first change to which the time applies.
+    pub(super) device_ctimes: BTreeMap<(NodeId, usize), Timestamp>,
     /// The author of the commit.
     pub(super) author: Option<Author>,
     /// The project whose feed is notified of the changed records.
@@ -95,7 +96,7 @@ impl<'a> Txn<'a> {
             purged_links: false,
             is_local: false,
             times: Vec::new(),
-            device_ctimes: HashMap::new(),
+            device_ctimes: BTreeMap::new(),
             author: None,
             feed_project: None,
             lock_ops: Vec::new(),

@@ -1,16 +1,19 @@
 //! The node timestamps that a device sends along with its changes.
 //!
 //! Every entry in a push carries a node's current timestamps, which come from its latest local change.
+//! They are followed by the times at which files lost their names, which the server needs to tell a save from
+//! a later file with the same name. Those have no base ctime, so they do not become a node's timestamps.
 
 use crate::outbox::{MirrorStore, record_server_ctime};
 use larder_core::{Location, MINUTE_NS, Node, NodeId, OutboxStep, QueuedEntry, Result, Timestamp, existing};
 use larder_device_proto::RemoteChange;
 use larder_store::catalog::{Deleted, FormerName, MAX_CLOCK_SKEW_NS, NodeTimes, OutboxEntry};
 use larder_store::kv_catalog::Txn;
+use larder_store::kv_catalog::documents::is_backup_name;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
-/// The maximum number of unsent saves of one file that [`last_save`] follows.
+/// The maximum number of unsent saves of one file that [`departure_time`] follows.
 const MAX_MERGED_SAVES: usize = 1000;
 
 /// The times that one push has sent.
@@ -18,7 +21,6 @@ const MAX_MERGED_SAVES: usize = 1000;
 pub(super) struct SentTimes {
     /// `None` for a node that no longer exists.
     nodes: HashMap<NodeId, Option<NodeTimes>>,
-    deletions: HashMap<NodeId, Timestamp>,
 }
 
 impl SentTimes {
@@ -34,33 +36,13 @@ impl SentTimes {
                 Entry::Vacant(vacant) => *vacant.insert(local_times(id, store)?),
             };
             times.extend(sent);
-            if sent.is_none()
-                && let Some(ctime) = self.deletion_time(id, &queued.steps, store)?
+            if let Some(ctime) = name_loss_time(id, &queued.steps, store)?
+                && sent.is_none_or(|sent| sent.ctime != ctime)
             {
                 times.push(NodeTimes { node: id, base_ctime: None, mtime: None, ctime });
             }
         }
         Ok(OutboxEntry { op_id: queued.op_id, steps: queued.steps.clone(), times })
-    }
-
-    /// Returns when a deleted file was given up, if `steps` take a name from it. The server needs this time
-    /// to tell a save from a later file with the same name.
-    fn deletion_time(
-        &mut self,
-        id: NodeId,
-        steps: &[OutboxStep],
-        store: &MirrorStore,
-    ) -> Result<Option<Timestamp>> {
-        let Some(file) = existing(store.catalog().node(id))?.filter(Node::is_file) else { return Ok(None) };
-        for step in steps {
-            let time = match step {
-                OutboxStep::Unlink { node, at, .. } if *node == id => last_save(&file, at, store)?,
-                OutboxStep::Rename { node, .. } if *node == id => file.ctime,
-                _ => continue,
-            };
-            return Ok(Some(*self.deletions.entry(id).or_insert(time)));
-        }
-        Ok(None)
     }
 
     /// Records the server's ctime for each node whose times the server either accepted, or rejected because
@@ -91,20 +73,48 @@ fn local_times(id: NodeId, store: &MirrorStore) -> Result<Option<NodeTimes>> {
     Ok(Some(NodeTimes { node: id, base_ctime, mtime, ctime: node.ctime }))
 }
 
-/// Returns when the last version of the deleted `file` lost the name `at`. An editor may have replaced the
-/// file many times, and the versions in between are never sent.
-fn last_save(file: &Node, at: &Location, store: &MirrorStore) -> Result<Timestamp> {
+/// Returns when a file gave up the name that `steps` take from it, if any.
+fn name_loss_time(id: NodeId, steps: &[OutboxStep], store: &MirrorStore) -> Result<Option<Timestamp>> {
+    for step in steps {
+        let (at, follows_saves) = match step {
+            OutboxStep::Unlink { node, at, .. } if *node == id => (at, true),
+            OutboxStep::Rename { node, from, to, .. } if *node == id => {
+                (from, is_backup_name(&to.1, &from.1))
+            }
+            OutboxStep::Rename { over: Some((node, _)), to, .. } if *node == id => (to, true),
+            OutboxStep::Exchange { a: (at, node), .. } | OutboxStep::Exchange { b: (at, node), .. }
+                if *node == id =>
+            {
+                (at, false)
+            }
+            _ => continue,
+        };
+        let file = existing(store.catalog().node(id))?.filter(Node::is_file);
+        return file.map(|file| departure_time(&file, at, follows_saves, store)).transpose();
+    }
+    Ok(None)
+}
+
+/// Returns when `file` lost the name `at` or, with `follows_saves`, when its last version did. An editor may
+/// have replaced the file many times, and the versions in between are never sent.
+fn departure_time(file: &Node, at: &Location, follows_saves: bool, store: &MirrorStore) -> Result<Timestamp> {
     let catalog = store.catalog();
-    let mut time = file.ctime;
+    // The file may have been created on a machine whose clock is ahead.
+    let since = Timestamp(file.btime.min(file.ctime).0.saturating_sub(MAX_CLOCK_SKEW_NS).max(0));
     let (parent, name) = at.clone();
-    let deletion = Deleted { parent, name: name.clone(), node: file.id, at: time, had_other_links: false };
-    let former = FormerName { parent, name, node: file.id, moved_at: time };
+    let deletion = Deleted { parent, name: name.clone(), node: file.id, at: since, had_other_links: false };
+    let former = FormerName { parent, name, node: file.id, moved_at: since };
     let deleted = catalog.deletions_at(at, Some(&deletion), MAX_MERGED_SAVES)?;
     let moved = catalog.former_names(at, Some(&former), MAX_MERGED_SAVES)?;
     let mut departures: Vec<_> = deleted.iter().map(|deleted| (deleted.at, deleted.node)).collect();
     departures.extend(moved.iter().map(|moved| (moved.moved_at, moved.node)));
     departures.sort_unstable();
-    for (left_at, id) in departures {
+    let Some(own) = departures.iter().rposition(|(_, id)| *id == file.id) else { return Ok(file.ctime) };
+    let mut time = departures[own].0;
+    if !follows_saves {
+        return Ok(time);
+    }
+    for &(left_at, id) in &departures[own + 1..] {
         let Some(next) = existing(catalog.node(id))? else { break };
         let is_next_version = next.btime.0.abs_diff(time.0) <= MINUTE_NS.unsigned_abs();
         if !is_next_version || store.pending_step_count(id, None)? > 0 {

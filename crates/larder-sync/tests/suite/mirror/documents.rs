@@ -3,7 +3,7 @@
 use super::{Device, ROOT, name};
 use larder_core::{HOUR_NS, ManifestRoot, NodeContent, NodeId, NodeKind, Result, Timestamp};
 use larder_store::catalog::{Author, NewNode, RawTable, Unlink};
-use larder_store::kv_catalog::documents;
+use larder_store::kv_catalog::{documents, encode};
 use larder_store::{Catalog, Commit, Durability, Op};
 use larder_testkit::{Random, Server, scaled};
 use std::sync::Arc;
@@ -83,11 +83,20 @@ impl World {
         }
     }
 
+    /// Pushes all changes, and returns true if a document is deleted, or remains with its node `last_pushed`,
+    /// which an editor has left as a backup.
+    fn has_ended(&self, document: NodeId, last_pushed: NodeId) -> bool {
+        self.name_of(document).is_none() || self.node_of(document) == last_pushed
+    }
+
+    fn node_of(&self, document: NodeId) -> NodeId {
+        documents::current_node(&self.server.catalog, document).expect("the catalog is readable")
+    }
+
     /// Pushes all changes, and returns the name of a document unless it is deleted.
     fn name_of(&self, document: NodeId) -> Option<String> {
         self.device.settle();
-        let node = documents::current_node(&self.server.catalog, document).expect("the catalog is readable");
-        let names = self.server.catalog.names(node).expect("the node exists");
+        let names = self.server.catalog.names(self.node_of(document)).expect("the node exists");
         names.first().map(|(_, name)| name.to_string_lossy().into_owned())
     }
 }
@@ -109,6 +118,8 @@ fn only_a_save_passes_a_document_on() {
         ("rm F; wait; new F", None),
         ("new b.txt; wait; rm F; wait; mv b.txt F", None),
         ("mv F b.txt; wait; new F; wait; rm b.txt", None),
+        ("mv F F~; new F; wait; rm F; wait; rm F~; new F", None),
+        ("mv F b.txt; new F; wait; new tmp; mv tmp F; rm b.txt", None),
         ("rm F; mkdir F", None),
     ];
     for (script, expected) in saves.chain(others) {
@@ -116,6 +127,18 @@ fn only_a_save_passes_a_document_on() {
             let (world, document) = World::new(is_online);
             world.run(&format!("{}; wait", script.replace('F', "a.txt")));
             assert_eq!(world.name_of(document).as_deref(), expected, "{script}, online: {is_online}");
+        }
+    }
+}
+
+#[test]
+fn a_deletion_between_offline_saves_ends_a_document() {
+    for before in SAVES.into_iter().chain(TIMED_SAVES) {
+        for after in SAVES.into_iter().chain(TIMED_SAVES) {
+            let (world, document) = World::new(false);
+            let script = format!("{before}; wait; rm F; wait; new F; wait; {after}");
+            world.run(&script.replace('F', "a.txt"));
+            assert!(world.has_ended(document, document), "{script}");
         }
     }
 }
@@ -159,6 +182,20 @@ fn a_file_by_another_author_does_not_inherit() {
 }
 
 #[test]
+fn a_record_of_an_older_release_completes_its_save() {
+    let (world, document) = World::new(true);
+    world.run("mv a.txt aside; new a.txt");
+    let now = Timestamp(world.device.clock.load(Ordering::Relaxed));
+    let successor = world.device.lookup(ROOT, "a.txt");
+    let vacated = ((ROOT, name("a.txt")), None::<Author>, now, now, true, Some(successor));
+    let value = Some(encode(&(document, Some((ROOT, name("aside"))), vec![vacated])));
+    let key = [&b"n"[..], &document.0.to_be_bytes()].concat();
+    world.server.run(Op::SetRecord { table: RawTable::Documents, key, value }).expect("it is written");
+    world.run("rm aside");
+    assert_eq!(world.node_of(document), successor);
+}
+
+#[test]
 fn a_damaged_record_does_not_block_its_file() {
     let (world, document) = World::new(true);
     let key = [&b"n"[..], &document.0.to_be_bytes()].concat();
@@ -184,6 +221,14 @@ fn random_histories_match_the_model() {
                 0 => {
                     is_deleted = true;
                     "rm F; wait; new F".to_owned()
+                }
+                7 if !is_deleted => {
+                    let last_pushed = world.node_of(document);
+                    let [before, after] = [*random.choose(&SAVES), *random.choose(&SAVES)];
+                    let script = format!("{before}; wait; rm F; wait; new F; {after}");
+                    world.run(&script.replace('F', &file));
+                    assert!(world.has_ended(document, last_pushed), "{history:?}, {script}");
+                    break;
                 }
                 1..=3 => {
                     file = format!("{round}.txt");
