@@ -7,7 +7,7 @@ import { readFile, writeFile } from "node:fs/promises";
 import { createServer, request } from "node:http";
 import { join } from "node:path";
 import { after, afterEach, before, test } from "node:test";
-import { assertNoFaults, closeWithEscape, logIn, routeFirst, startBrowser } from "./browser.mjs";
+import { assertNoFaults, closeWithEscape, logIn, routeFirst, sizes, startBrowser } from "./browser.mjs";
 import { addAsGuest, seedDrive } from "./household.mjs";
 import { nameAt, startServer } from "./server.mjs";
 
@@ -114,7 +114,10 @@ test("an upload passes a 10 MB limit, and survives a reload and a lost response"
   await page.getByText("Arrived").waitFor();
   await page.reload();
   await addAsGuest(page, paths);
-  await page.getByText("2 files arrived").waitFor();
+  const firstResult = await page.waitForFunction(
+    () => document.body.innerText.match(/\d files? arrived/)?.[0],
+  );
+  assert.equal(await firstResult.jsonValue(), "2 files arrived");
   assert.deepEqual(proxy.offsets, [0, 8 << 20, 8 << 20, 16 << 20]);
   assert.deepEqual(await namesIn("home", "Inbox"), ["note.txt", "wedding.bin"]);
   assert.ok(content.equals(await read("Inbox/wedding.bin")));
@@ -157,6 +160,19 @@ test("a file that is added again during its upload is sent once", async () => {
   await addAsGuest(page, [path, path]);
   await page.getByText("files arrived").waitFor();
   assert.deepEqual(await namesIn("home", "Twice"), ["twice.txt"]);
+});
+
+test("an upload that has lost its connection says so, and fits a phone", async () => {
+  const path = "Photos and videos of the summer party at the lake";
+  await server.send("MKCOL", `/dav/home/${path}`);
+  const page = await openLink({ path, kind: "upload" }, { viewport: sizes.phone, hasWorker: false });
+  await page.route(/\/(tus|healthz)$/, (route) => route.abort());
+  await addAsGuest(page, [file("a.txt", 10)]);
+  const isClipped = (element) => element.scrollWidth > element.clientWidth;
+  assert.equal(await page.locator(".panel").getByText("No connection.").evaluate(isClipped), false);
+  assert.equal(await page.locator(".panel").evaluate(isClipped), false);
+  await page.unrouteAll();
+  await page.getByText("1 file arrived").waitFor();
 });
 
 test("a guest learns which files did not fit, and can try them again", async () => {

@@ -55,10 +55,12 @@ export function UploadPage(props: { link: GuestLink }) {
 export function GuestUploads(props: { link: GuestLink }) {
   const [arrived, setArrived] = createSignal<ArrivedFile[]>([]);
   const link = untrack(() => props.link);
-  const { interrupted, progress, rejected } = startQueue(link, (file) => setArrived((all) => [file, ...all]));
+  const queue = startQueue(link, (file) => setArrived((all) => [file, ...all]));
+  const { interrupted, isSending, progress, rejected } = queue;
   setShownFolder({ project: token(), path: "", name: link.name });
   const isBusy = () => progress().files > progress().done + rejected().length;
-  const hasResult = () => !isBusy() && arrived().length + rejected().length > 0;
+  // The first files can arrive before the progress counts the others.
+  const hasResult = () => !isBusy() && !isSending() && arrived().length + rejected().length > 0;
   return (
     <>
       <DropZone />

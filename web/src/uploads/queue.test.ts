@@ -121,6 +121,16 @@ function setUp({ onServer = {} as Record<string, Entry>, interrupted = [] as Int
   };
 }
 
+test("a stalled upload has no speed and no remaining time", async () => {
+  const { add, progress, request } = setUp();
+  await add(files("big", LARGE));
+  await advance(3000);
+  request("big").onProgress!(SMALL);
+  expect((await progress()).speed).toBeGreaterThan(0);
+  await advance(5000);
+  expect(await progress()).toMatchObject({ speed: undefined, secondsLeft: undefined });
+});
+
 describe("scheduling", () => {
   test("files start in the order in which they were added, five at a time", async () => {
     const { add, finish, inFlight } = setUp();

@@ -394,6 +394,8 @@ export function createUploadQueue(deps: UploadQueueDeps) {
       }
       clearTimeout(lingerTimer);
       if (batches.size === 0) lingerTimer = setTimeout(resetTotals, LINGER_MS);
+      // A stalled upload reports nothing, but its speed must expire, and other tabs must see that it is alive.
+      if (inFlight.size > 0) scheduleProgress();
     }, PROGRESS_INTERVAL_MS);
   }
 

@@ -109,8 +109,10 @@ export function Summary(props: { onMinimize?: () => void }) {
       </div>
       <progress value={progress().fraction} aria-label={title()} />
       <div class="row small muted">
-        <span class="grow truncate">{state()}</span>
-        <Show when={!isPaused() && progress().speed}>{(speed) => <span>{formatSize(speed())}/s</span>}</Show>
+        <span class="grow">{state()}</span>
+        <Show when={isOnline() && !isPaused() && progress().speed}>
+          {(speed) => <span>{formatSize(speed())}/s</span>}
+        </Show>
       </div>
       <span class="sr-only" role="status">
         {progress().isDone ? texts().added(progress().added) : ""}
