@@ -95,6 +95,8 @@ struct ConfigFile {
     take_over: Option<bool>,
     cluster: Option<String>,
     notify: Option<String>,
+    #[serde(default, deserialize_with = "list")]
+    show: Option<Vec<String>>,
     encryption_key: Option<PathBuf>,
     history_days: Option<u32>,
     audit_days: Option<u32>,

@@ -205,6 +205,10 @@ pub struct ServerOptions {
     #[arg(long, env = "LARDER_NOTIFY", value_name = "URL|COMMAND", hide_env_values = true)]
     #[arg(help_heading = "Monitoring")]
     pub notify: Option<String>,
+    /// Show an existing folder as a read-only project, without copying it. Can be repeated. The files are
+    /// not part of the backup or the history
+    #[arg(long, env = "LARDER_SHOW", value_name = "DIR", help_heading = "Existing folders")]
+    pub show: Option<Vec<PathBuf>>,
     /// Run in the background once ready
     #[arg(long, help_heading = None::<&str>)]
     pub daemon: bool,

@@ -1,7 +1,7 @@
 //! Server settings: listen address, certificate, proxies, limits, uploads and rooms.
 
 use super::options::{DEFAULT_PORT, ServerOptions, parse_listen_address};
-use super::{Config, check_range};
+use super::{Config, check_range, paths};
 use crate::notify::NotifyTarget;
 use larder_core::{Error, Result};
 use larder_policy::{Direction, Rate, Timetable, parse_size};
@@ -15,6 +15,7 @@ use larder_server::tls::CertificateSource;
 use larder_services::UploadSettings;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Allowed range of `--requests-per-user`. A request over the limit is delayed by at most a second, and fails
@@ -35,6 +36,8 @@ const ROOM_TRANSFERS_RANGE: RangeInclusive<u32> = 1..=50;
 const UPLOADS_PER_USER_RANGE: RangeInclusive<u32> = 1..=10_000;
 /// Bounds of `--upload-days`.
 const UPLOAD_DAYS_RANGE: RangeInclusive<u32> = 1..=365;
+/// Maximum number of folders shown in place. Each takes a dozen threads.
+const MAX_SHOWN_FOLDERS: usize = 32;
 
 /// Resolved and validated settings for running a server.
 #[derive(Clone, Debug)]
@@ -63,6 +66,8 @@ pub struct ServerSettings {
     pub rooms: RoomLimits,
     /// Where notifications go, if anywhere.
     pub notify: Option<NotifyTarget>,
+    /// The folders to show in place, as absolute paths. They need not exist.
+    pub show: Vec<PathBuf>,
 }
 
 impl Config {
@@ -108,7 +113,38 @@ impl Config {
                 .unwrap_or(false),
             rooms: self.rooms(options)?,
             notify: self.notify(options)?,
+            show: self.show(options)?,
         })
+    }
+
+    /// Returns the folders to show in place, as absolute paths without duplicates. Ignores empty values, so
+    /// that a setting can be cleared.
+    ///
+    /// # Errors
+    /// `Invalid` for too many folders, or a path that is not UTF-8 or does not end with a name.
+    pub fn show(&self, options: &ServerOptions) -> Result<Vec<PathBuf>> {
+        let origin = self.origin(options.show.is_some(), "show");
+        let in_file = || self.file.show.iter().flatten().map(PathBuf::from).collect();
+        let mut dirs = Vec::new();
+        for dir in options.show.clone().unwrap_or_else(in_file) {
+            if dir.as_os_str().is_empty() {
+                continue;
+            }
+            let dir =
+                std::path::absolute(paths::expand_tilde(dir)).map_err(|e| Error::io(origin.clone(), e))?;
+            // Drops a trailing slash.
+            let dir: PathBuf = dir.components().collect();
+            if dir.file_name().is_none() || dir.to_str().is_none() {
+                return Err(Error::invalid(format!("{origin}: expected a UTF-8 path that ends with a name")));
+            }
+            if !dirs.contains(&dir) {
+                dirs.push(dir);
+            }
+        }
+        if dirs.len() > MAX_SHOWN_FOLDERS {
+            return Err(Error::invalid(format!("{origin}: expected at most {MAX_SHOWN_FOLDERS} folders")));
+        }
+        Ok(dirs)
     }
 
     fn notify(&self, options: &ServerOptions) -> Result<Option<NotifyTarget>> {
