@@ -381,25 +381,21 @@ mod tests {
     fn read() -> (Operation, Arc<RequestMetrics>, Clock) {
         let requests = Arc::<RequestMetrics>::default();
         let clock = Clock::manual(Timestamp(0));
+        (read_with(&requests, &clock), requests, clock)
+    }
+
+    fn read_with(requests: &Arc<RequestMetrics>, clock: &Clock) -> Operation {
         requests.begin();
-        let metrics = requests.clone();
-        let test_clock = clock.clone();
-        let arrived_at = clock.monotonic();
-        let is_disconnected = Arc::default();
-        (
-            Operation {
-                op: Op::Read,
-                ino: 7,
-                user: 1000,
-                pid: 42,
-                requests,
-                clock,
-                arrived_at,
-                is_disconnected,
-            },
-            metrics,
-            test_clock,
-        )
+        Operation {
+            op: Op::Read,
+            ino: 7,
+            user: 1000,
+            pid: 42,
+            requests: requests.clone(),
+            clock: clock.clone(),
+            arrived_at: clock.monotonic(),
+            is_disconnected: Arc::default(),
+        }
     }
 
     #[test]
@@ -427,21 +423,7 @@ mod tests {
     #[test]
     fn timeouts_are_logged_once_a_second() {
         let (first, requests, clock) = read();
-        let next = || {
-            requests.begin();
-            let (requests, clock, arrived_at) = (requests.clone(), clock.clone(), clock.monotonic());
-            let is_disconnected = Arc::default();
-            Operation {
-                op: Op::Read,
-                ino: 7,
-                user: 1000,
-                pid: 42,
-                requests,
-                clock,
-                arrived_at,
-                is_disconnected,
-            }
-        };
+        let next = || read_with(&requests, &clock);
         let work = || -> FuseResult<()> { Err(Error::unavailable("the server is silent").into()) };
         let log = capture_logs(Level::WARN, || {
             for op in [first, next(), next()] {
