@@ -1,13 +1,16 @@
 //! Recognizes the trash folders of desktops. Moving a file there deletes it, so that it appears in the
 //! drive's deleted files and is no longer shared. When in doubt, the file is really moved, which loses
-//! nothing.
+//! nothing. The history then lists it as deleted, and [`hide_in`] hides it from share links.
 //!
 //! See the FreeDesktop.org Trash specification, and `docs/decisions/0706-desktop-trash-deletes.md`.
 
-use crate::{Actor, Drive, Frontend};
+use crate::names::{is_trash_name, is_uid};
+use crate::{Actor, Drive, Frontend, Placements};
 use larder_core::{Location, Name, Node, Result, existing};
+use larder_device_proto::RulesRecord;
 use larder_store::catalog::Unlink;
 use larder_store::{Catalog, Op};
+use std::sync::{Arc, LazyLock};
 
 /// Maximum number of nodes that one move examines. A larger folder is really moved.
 const MAX_CHECKED_NODES: usize = 10_000;
@@ -15,9 +18,14 @@ const MAX_CHECKED_NODES: usize = 10_000;
 /// The suffix of the file in which a desktop records where a trashed file came from.
 pub(crate) const INFO_SUFFIX: &[u8] = b".trashinfo";
 
-/// Returns true for the name of a volume's trash: `.Trash-UID` or `.Trash` on Linux, and `.Trashes` on macOS.
-pub fn is_trash_name(name: &[u8]) -> bool {
-    matches!(name, b".Trash" | b".Trashes") || name.strip_prefix(b".Trash-").is_some_and(is_uid)
+/// Returns a view of `drive` without any trash folder, for a single request.
+pub fn hide_in(drive: &Drive) -> Arc<Drive> {
+    static RULES: LazyLock<Arc<Placements>> = LazyLock::new(|| {
+        // The brackets make these patterns wildcards, which match at any depth.
+        let text = "exclude .Tras[h]\nexclude .Trashe[s]\nexclude .Trash-[0-9]*\n".to_owned();
+        Arc::new(Placements::fixed(RulesRecord { text, ..RulesRecord::default() }))
+    });
+    drive.filtered_for_request(RULES.clone())
 }
 
 /// Returns true if a move puts a node into a trash, and deleting the node instead is safe. `may_empty`
@@ -108,9 +116,5 @@ fn is_safe_to_delete(
 pub(crate) fn info_location(catalog: &dyn Catalog, trashed: &Location) -> Result<Option<Location>> {
     let folder = existing(catalog.lookup(catalog.node(trashed.0)?.parent, &Name::new("info")?))?;
     let name = Name::new([trashed.1.as_bytes(), INFO_SUFFIX].concat()).ok();
-    Ok(folder.map(|folder| folder.id).zip(name))
-}
-
-fn is_uid(name: &[u8]) -> bool {
-    !name.is_empty() && name.iter().all(u8::is_ascii_digit)
+    Ok(folder.filter(Node::is_folder).map(|folder| folder.id).zip(name))
 }

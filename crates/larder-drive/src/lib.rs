@@ -108,7 +108,7 @@ pub use mount::{
     Allocate, FileOffset, Handle, Inode, InodeTarget, Inodes, MakeKind, Mount, NewMode, OpenFlags,
     PartialRead, RenameFlags, Seek, StartedRead, Xattr,
 };
-pub use names::is_clutter;
+pub use names::{is_clutter, is_trash_name};
 pub use node_snapshot::NodeSnapshot;
 pub use reachability::{is_in_tree, is_purged, is_within};
 pub use runs::RunWriter;

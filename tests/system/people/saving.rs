@@ -70,6 +70,18 @@ impl Desktop<'_> {
         self.world.server().client().ok(method, &format!("/api/{path}"), &[], b"").text()
     }
 
+    /// Restores all deleted files, of which there must be `count`.
+    fn restore_deleted(&self, count: usize) {
+        let deleted = self.api("GET", "projects/home/trash?recursive=true");
+        let deleted: serde_json::Value = serde_json::from_str(&deleted).expect("the response is JSON");
+        let items = deleted["items"].as_array().expect("there is a list");
+        assert_eq!(items.len(), count, "{deleted}");
+        for item in items {
+            let id = item["id"].as_str().expect("there is an id");
+            self.api("POST", &format!("projects/home/trash/{id}/restore"));
+        }
+    }
+
     /// Creates, stars and shares a file. Returns the path of the link.
     fn share(&self, name: &str) -> String {
         self.run(&format!("echo old >{name}"));
@@ -136,15 +148,27 @@ fn trashed_files_are_deleted_and_can_be_restored() {
         assert!(eventually(|| leftovers.iter().all(|name| !trash.join(name).exists())));
         assert!(links.iter().all(|link| desktop.download(link, "a.txt").ends_with("404")));
 
-        let deleted = desktop.api("GET", "projects/home/trash?recursive=true");
-        let deleted: serde_json::Value = serde_json::from_str(&deleted).expect("the response is JSON");
-        let items = deleted["items"].as_array().expect("there is a list");
-        assert_eq!(items.len(), 2, "{deleted}");
-        for item in items {
-            let id = item["id"].as_str().expect("there is an id");
-            desktop.api("POST", &format!("projects/home/trash/{id}/restore"));
-        }
+        desktop.restore_deleted(2);
         assert!(links.iter().all(|link| desktop.download(link, "a.txt") == "old\n200"));
+    });
+}
+
+#[test]
+fn files_trashed_with_unsent_changes_can_be_restored() {
+    on_both_mounts(&["gio", "curl"], |desktop| {
+        if desktop.folder != "device" {
+            return;
+        }
+        desktop.run("mkdir album");
+        let link = desktop.share("album/a.txt");
+        desktop.env.run(&["pause", "--up"], 60).ok();
+        Desktop { push: &|| {}, ..*desktop }.run("echo new | tee album/a.txt >b.txt; gio trash album b.txt");
+        desktop.env.run(&["resume", "--up"], 60).ok();
+        (desktop.push)();
+        assert!(desktop.download(&link, "a.txt").ends_with("404"));
+        desktop.restore_deleted(2);
+        assert_eq!(desktop.download(&link, "a.txt"), "new\n200");
+        assert_eq!(desktop.api("GET", "projects/home/files/device/b.txt"), "new\n");
     });
 }
 

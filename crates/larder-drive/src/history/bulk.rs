@@ -27,7 +27,12 @@ impl History<'_> {
     pub fn undelete_many(&self, actor: &Actor, deletions: Vec<Deleted>) -> Result<BulkRestore> {
         let mut result = BulkRestore::default();
         let mut by_path = BTreeMap::new();
+        let mut trashed = Vec::new();
         for deletion in deletions {
+            if self.is_trashed(&deletion)? {
+                trashed.push((self.original_path(&deletion)?, deletion));
+                continue;
+            }
             let Some(folder) = existing(self.tree.path_of(deletion.parent))? else {
                 let message = format!("the folder of {} was also deleted: restore it first", deletion.name);
                 result.problems.add(DrivePath::from(vec![deletion.name]), Error::not_found(message))?;
@@ -60,6 +65,14 @@ impl History<'_> {
                     Some((path, _)) => result.problems.add(path, error)?,
                     None => return Err(error),
                 },
+            }
+        }
+        // Restore folders before the files that were trashed from them.
+        trashed.sort_by_key(|(path, _)| path.names().len());
+        for (path, deletion) in trashed {
+            match self.restore_trashed(actor, &deletion, None) {
+                Ok(path) => result.paths.push(path),
+                Err(error) => result.problems.add(path, error)?,
             }
         }
         if !result.paths.is_empty() {

@@ -127,6 +127,10 @@ impl History<'_> {
     /// `NotFound` if the entry has been restored or purged; `Unsupported` for a file that still has another
     /// name; `Locked` while a reader that started before the deletion may still be using it.
     pub fn purge_deleted(&self, actor: &Actor, deletion: &Deleted) -> Result<()> {
+        if self.is_trashed(deletion)? {
+            let deleted = self.delete_trashed(actor, deletion)?;
+            return deleted.map_or(Ok(()), |deleted| self.purge_deleted(actor, &deleted));
+        }
         let node = self
             .still_deleted(deletion)?
             .ok_or_else(|| Error::not_found(format!("{} is no longer deleted", deletion.name)))?;

@@ -4,6 +4,7 @@ use super::deleted::DeletedEntry;
 use crate::desktop_trash::INFO_SUFFIX;
 use crate::{History, is_in_tree};
 use larder_core::{DrivePath, Node, NodeId, Result, Timestamp, existing, stop};
+use larder_store::DirEntry;
 use larder_store::catalog::{Author, Deleted, PAGE_SIZE};
 use std::collections::HashMap;
 
@@ -96,6 +97,27 @@ impl<'a> DeletionSearch<'a> {
         }
     }
 
+    /// Calls `visit` for each matching entry of a desktop's trash. Its last change counts as its deletion.
+    fn for_each_trashed(&mut self, mut visit: impl FnMut(DeletionMatch) -> Result<()>) -> Result<()> {
+        let Self { history, filter, .. } = *self;
+        for parent in history.trash_folders()? {
+            for entry in history.tree.entries(parent) {
+                let DirEntry { name, node } = entry?;
+                let deletion =
+                    Deleted { parent, name, node: node.id, at: node.ctime, had_other_links: false };
+                let author = self.author(deletion.at)?;
+                let path = history.original_path(&deletion)?;
+                if filter.matches_time(deletion.at)
+                    && filter.matches_author(&author)
+                    && filter.matches_path(&path)
+                {
+                    visit(DeletionMatch { entry: DeletedEntry { deletion, node }, path, author })?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn check_match(&mut self, deletion: Deleted) -> Result<Option<DeletionMatch>> {
         // A file that a desktop trashes leaves a deleted record behind, which nobody wants to restore.
         if !self.filter.matches_time(deletion.at) || deletion.name.as_bytes().ends_with(INFO_SUFFIX) {
@@ -147,7 +169,7 @@ impl<'a> DeletionSearch<'a> {
 
 impl History<'_> {
     /// Returns the newest `limit` deletions that match `filter`, newest first. Pass `before` to continue from
-    /// an earlier page. Each call scans all deletions of the project.
+    /// an earlier page. Each call scans all deletions of the project, and the entries of its desktop trashes.
     ///
     /// # Errors
     /// `Unsupported` on a device; catalog errors.
@@ -162,7 +184,7 @@ impl History<'_> {
             found.sort_unstable_by_key(|found| std::cmp::Reverse(found.sort_key()));
             found.truncate(limit);
         };
-        DeletionSearch::new(*self, filter).for_each(|found| {
+        let mut add = |found: DeletionMatch| -> Result<()> {
             if before.is_none_or(|before| found.sort_key() < before) {
                 newest.push(found);
                 if newest.len() > 2 * limit.max(PAGE_SIZE) {
@@ -170,7 +192,10 @@ impl History<'_> {
                 }
             }
             Ok(())
-        })?;
+        };
+        let mut search = DeletionSearch::new(*self, filter);
+        search.for_each(&mut add)?;
+        search.for_each_trashed(add)?;
         sort(&mut newest);
         Ok(newest)
     }

@@ -26,6 +26,7 @@ mod problems;
 mod restore;
 mod rollback;
 mod states;
+mod trashed;
 mod tree;
 mod undo;
 mod view;
@@ -39,7 +40,7 @@ pub use restore::Restored;
 pub use states::RestorePoint;
 pub use undo::{UndoAction, UndoReport, UndoneChange};
 
-use crate::{Actor, Commits, Drive, Retention, Tree, retry_on_conflict};
+use crate::{Actor, Commits, Contents, Drive, Retention, Tree, retry_on_conflict};
 use larder_core::{DrivePath, Error, ErrorKind, Name, Node, NodeId, Result, Timestamp, stop};
 use larder_store::catalog::{OldVersion, PAGE_SIZE, versions};
 use larder_store::{Catalog, Durability, Op};
@@ -76,6 +77,7 @@ impl VersionEntry {
 pub struct History<'a> {
     tree: &'a Tree,
     commits: &'a Commits,
+    contents: &'a Contents,
     retention: &'a Retention,
     /// A time since which the history is known to be complete, because an open view protects it.
     complete_since: Option<Timestamp>,
@@ -87,6 +89,7 @@ impl Drive {
         History {
             tree: self.tree(),
             commits: self.commits(),
+            contents: self.contents(),
             retention: self.retention(),
             complete_since: None,
         }

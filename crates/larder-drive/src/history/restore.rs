@@ -156,7 +156,17 @@ impl History<'_> {
             None => self.tree.path_of(deletion.parent).map(|folder| folder.join(deletion.name.clone())),
         };
         if self.is_already_done(actor)? {
-            return self.previous_result(path?);
+            // `path` is not where an entry of a desktop's trash was restored to.
+            let is_at_path = path.as_ref().is_ok_and(|path| self.tree.resolve(path).is_ok());
+            return self.previous_result(if is_at_path {
+                path?
+            } else {
+                self.tree.path_of(deletion.node)?
+            });
+        }
+        if self.is_trashed(deletion)? {
+            let path = self.restore_trashed(actor, deletion, to)?;
+            return self.result(deletion.node, path, Outcome { recreated: 1, ..Outcome::default() });
         }
         self.commits.retry_rollbacks();
         let _pin = self.commits.pin_snapshot();
@@ -215,7 +225,7 @@ impl History<'_> {
     }
 
     /// Returns the folder and the name that the restored node gets.
-    fn target(&self, path: &DrivePath, to: Option<&DrivePath>) -> Result<Location> {
+    pub(super) fn target(&self, path: &DrivePath, to: Option<&DrivePath>) -> Result<Location> {
         let location = to.unwrap_or(path);
         let (parent, name) = location.split().ok_or_else(|| Error::invalid("the root has no versions"))?;
         let folder = self.tree.resolve(&parent).map_err(|error| match (error.kind(), to) {

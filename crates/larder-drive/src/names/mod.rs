@@ -15,7 +15,8 @@ mod folding;
 mod memory;
 mod sorted;
 
-pub use clutter::is_clutter;
+pub(crate) use clutter::is_uid;
+pub use clutter::{is_clutter, is_trash_name};
 pub(crate) use folding::folded;
 pub(crate) use memory::SearchMemory;
 

@@ -2,6 +2,7 @@
 
 mod attributes;
 mod committed;
+mod desktop_trash;
 mod hashes;
 mod history;
 mod locks;

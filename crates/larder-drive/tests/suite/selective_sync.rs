@@ -17,20 +17,20 @@ use std::time::Duration;
 const RESPONSE_DELAY: Duration = Duration::from_millis(100);
 
 /// An unfiltered drive, and the same drive as a device sees it.
-struct Fixture {
-    unfiltered: Arc<Drive>,
+pub(crate) struct Fixture {
+    pub(crate) unfiltered: Arc<Drive>,
     filtered: Arc<Drive>,
-    actor: Actor,
+    pub(crate) actor: Actor,
     /// Counts catalog reads.
     faults: Faults,
 }
 
-fn name(text: &str) -> Name {
+pub(crate) fn name(text: &str) -> Name {
     Name::new(text).expect("the name is valid")
 }
 
 /// Creates a drive with the nodes of `tree`, in which folders end in a slash, and filters it by `rules`.
-fn fixture(rules: &str, tree: &[&str]) -> Fixture {
+pub(crate) fn fixture(rules: &str, tree: &[&str]) -> Fixture {
     let clock = Clock::manual(Timestamp(0));
     let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
     let chunks = Arc::new(MemoryChunks::default());
@@ -62,19 +62,19 @@ fn fixture(rules: &str, tree: &[&str]) -> Fixture {
 }
 
 impl Fixture {
-    fn put(&self, drive: &Arc<Drive>, parent: NodeId, name: Name, bytes: &[u8]) -> Result<()> {
+    pub(crate) fn put(&self, drive: &Arc<Drive>, parent: NodeId, name: Name, bytes: &[u8]) -> Result<()> {
         let mut upload = drive.upload();
         upload.write(bytes)?;
         let target = WriteTarget { parent, name, expect: Vec::new(), mtime: None, mode: 0o644 };
         upload.finish(&self.actor, target).map(drop)
     }
 
-    fn id(&self, path: &str) -> NodeId {
+    pub(crate) fn id(&self, path: &str) -> NodeId {
         self.unfiltered.resolve(&DrivePath::parse(path).expect("the path is valid")).expect(path).id
     }
 
     /// Returns all paths that `drive` shows.
-    fn paths(&self, drive: &Drive) -> Vec<String> {
+    pub(crate) fn paths(&self, drive: &Drive) -> Vec<String> {
         let mut paths = Vec::new();
         let mut folders = vec![NodeId::ROOT];
         while let Some(folder) = folders.pop() {
@@ -95,7 +95,7 @@ impl Fixture {
 }
 
 #[track_caller]
-fn assert_rejected<T>(kind: ErrorKind, outcome: Result<T>) {
+pub(crate) fn assert_rejected<T>(kind: ErrorKind, outcome: Result<T>) {
     assert_eq!(outcome.err().expect("the call is rejected").kind(), kind);
 }
 

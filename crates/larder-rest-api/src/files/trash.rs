@@ -25,7 +25,8 @@ fn deleted_file(path: &DrivePath, entry: &DeletedEntry, author: Author) -> Delet
     let DeletedEntry { deletion, node } = entry;
     DeletedFile {
         path: path.to_text(),
-        name: deletion.name.to_text().into_owned(),
+        // A desktop may have given the file another name in its trash.
+        name: path.names().last().unwrap_or(&deletion.name).to_text().into_owned(),
         kind: FileType::from_kind(node.kind),
         size: node.size_bytes(),
         modified_at: time::rfc3339(node.mtime),

@@ -8,8 +8,7 @@ use crate::passwords::verify_password;
 use crate::records::{LinkVisits, Precondition, RecordChanges, ShareLink, Versioned};
 use crate::{id_offset, retry};
 use larder_core::{Error, ErrorCode, Name, Node, NodeId, ProjectNumber, Result, existing};
-use larder_drive::desktop_trash::is_trash_name;
-use larder_drive::{Drive, is_in_tree, is_purged};
+use larder_drive::{Drive, desktop_trash, is_in_tree, is_purged};
 use larder_store::Durability;
 use larder_store::catalog::RecordVersion;
 use std::net::IpAddr;
@@ -17,7 +16,7 @@ use std::sync::Arc;
 
 /// The target of a share link.
 pub struct ShareTarget {
-    /// The project's drive.
+    /// The project's drive without desktop trashes, for a single request.
     pub drive: Arc<Drive>,
     /// The project's [`id_offset`].
     pub id_offset: u64,
@@ -43,7 +42,7 @@ impl ShareLinks {
     /// Returns the target of a link. The first call for a project opens its drive, which may be slow.
     ///
     /// # Errors
-    /// `NotFound` if the target was deleted; store errors.
+    /// `NotFound` if the target was deleted or is in a desktop's trash; store errors.
     pub fn open(&self, link: &ShareLink) -> Result<ShareTarget> {
         let drive = self.drives.open(link.project)?;
         let id = link.current_node(drive.catalog())?;
@@ -51,11 +50,9 @@ impl ShareLinks {
             return Err(unknown_link());
         }
         let node = drive.node(id)?;
-        // An older release left trashed files in the tree.
-        if drive.path_of(id).is_ok_and(|path| path.names().iter().any(|name| is_trash_name(name.as_bytes())))
-        {
-            return Err(unknown_link());
-        }
+        let drive = desktop_trash::hide_in(&drive);
+        // Nodes in a trash have no path in this view.
+        existing(drive.path_of(id))?.ok_or_else(unknown_link)?;
         // If not all names of a hard-linked file are known, `is_in_tree` can return true even though the file
         // has been purged.
         if is_purged(drive.catalog(), &node)? {

@@ -1,7 +1,7 @@
 //! Tests share links: what they give access to and for how long, and who may create and remove them.
 
 use crate::support::{
-    DAY, PASSWORD, SECOND, add_project, error_kind, operator, services, set_role, user, users, write,
+    DAY, PASSWORD, SECOND, Store, add_project, error_kind, operator, services, set_role, user, users, write,
 };
 use larder_core::{DrivePath, ErrorKind, Name, NodeId, Result, Role, Timestamp};
 use larder_drive::{Actor, Drive, Frontend, WriteTarget};
@@ -13,6 +13,31 @@ use larder_services::{
 use larder_store::catalog::{RawTable, RecordTable, Unlink};
 use larder_store::{Durability, Op};
 use std::sync::Arc;
+
+/// Ann's project, with the files `a` and `b`.
+struct Fixture {
+    services: Arc<Services>,
+    store: Store,
+    ann: Caller,
+    project: String,
+    drive: Arc<Drive>,
+}
+
+fn fixture() -> Fixture {
+    let (services, store) = services();
+    let [ann] = users(&services, ["ann"]);
+    let project = add_project(&services, &ann, "photos").id;
+    let drive = write_files(&services, &ann, &project);
+    Fixture { services, store, ann, project, drive }
+}
+
+fn actor() -> Actor {
+    Actor::new(Frontend::Dav, 0, 0, "ann")
+}
+
+fn name(text: &str) -> Name {
+    Name::new(text).expect("the name is valid")
+}
 
 /// Returns a request for a link without limits.
 fn new_share(path: &str) -> NewShare {
@@ -65,17 +90,13 @@ fn count(services: &Services, caller: &Caller, project: &str) -> usize {
 
 #[test]
 fn link_follows_its_file_until_it_is_deleted() {
-    let (services, store) = services();
-    let [ann] = users(&services, ["ann"]);
-    let project = add_project(&services, &ann, "photos").id;
-    let drive = write_files(&services, &ann, &project);
+    let Fixture { services, store, ann, project, drive } = fixture();
     let (link, secret) =
         create_link(&services, &ann, &project, &new_share("a")).expect("the link is created");
     assert_eq!(open(&services, &secret).expect("it is there").name.to_string(), "a");
 
-    let actor = Actor::new(Frontend::Dav, 0, 0, "ann");
     let named = |name: &str| (NodeId::ROOT, Name::new(name).expect("the name is valid"));
-    drive.rename(&actor, named("a"), named("c")).expect("the file is renamed");
+    drive.rename(&actor(), named("a"), named("c")).expect("the file is renamed");
     write(&drive, "a", 9).expect("another file has the old name");
     let opened = open(&services, &secret).expect("it is there");
     assert_eq!((opened.name.to_string(), opened.node.size_bytes()), ("c".to_owned(), 5));
@@ -84,7 +105,7 @@ fn link_follows_its_file_until_it_is_deleted() {
 
     // Within a minute, these three steps would count as a save.
     store.clock.advance(61 * SECOND);
-    drive.remove(&actor, NodeId::ROOT, &named("c").1, Unlink::File).expect("the file is deleted");
+    drive.remove(&actor(), NodeId::ROOT, &named("c").1, Unlink::File).expect("the file is deleted");
     assert_eq!(error_kind(open(&services, &secret)), ErrorKind::NotFound);
     let listed = services.shares().list(&ann, &project, None, 10).expect("the links are readable").items;
     assert!(listed[0].path.is_none() && listed[0].id == link.id);
@@ -209,10 +230,7 @@ fn expired_links_do_not_count_toward_the_limit() {
 
 #[test]
 fn parcel_file_is_deleted_with_its_link() {
-    let (services, store) = services();
-    let [ann] = users(&services, ["ann"]);
-    let project = add_project(&services, &ann, "photos").id;
-    let drive = write_files(&services, &ann, &project);
+    let Fixture { services, store, ann, project, drive } = fixture();
     let parcel =
         |path| create_link(&services, &ann, &project, &NewShare { parcel: Some(true), ..new_share(path) });
     let exists = |path| drive.resolve(&DrivePath::parse(path).expect("the path is valid")).is_ok();
@@ -255,10 +273,7 @@ fn the_parcel_of_an_editor_can_be_restored() {
 
 #[test]
 fn download_limit_holds_under_concurrency() {
-    let (services, _) = services();
-    let [ann] = users(&services, ["ann"]);
-    let project = add_project(&services, &ann, "photos").id;
-    write_files(&services, &ann, &project);
+    let Fixture { services, ann, project, .. } = fixture();
     let limited = NewShare { downloads: Some(5), ..new_share("a") };
     let (link, _) = create_link(&services, &ann, &project, &limited).expect("the link is created");
     let counted: usize = std::thread::scope(|scope| {
@@ -283,10 +298,7 @@ fn download_limit_holds_under_concurrency() {
 
 #[test]
 fn upload_link_enforces_its_file_limit() {
-    let (services, _) = services();
-    let [ann] = users(&services, ["ann"]);
-    let project = add_project(&services, &ann, "photos").id;
-    let drive = write_files(&services, &ann, &project);
+    let Fixture { services, ann, project, drive, .. } = fixture();
     let limited = NewShare { kind: Some(ShareKind::Upload), files: Some(5), ..new_share("") };
     let (link, secret) = create_link(&services, &ann, &project, &limited).expect("the link is created");
     let is_full = || open(&services, &secret).expect("it is there").upload_bytes_left == 0;
@@ -314,10 +326,7 @@ fn upload_link_enforces_its_file_limit() {
 
 #[test]
 fn every_upload_link_has_a_byte_limit() {
-    let (services, _) = services();
-    let [ann] = users(&services, ["ann"]);
-    let project = add_project(&services, &ann, "photos").id;
-    let drive = write_files(&services, &ann, &project);
+    let Fixture { services, ann, project, drive, .. } = fixture();
     let (link, secret) = create_link(&services, &ann, &project, &new_share("")).expect("the link is created");
     let change = |change| services.shares().change(&ann, &project, &link.id, &change).expect("it is changed");
     let bytes_left = || open(&services, &secret).expect("it is there").upload_bytes_left;
@@ -354,10 +363,7 @@ fn unpublished_uploads_use_up_a_link_too() {
 
 #[test]
 fn update_cannot_make_a_parcel_work_twice() {
-    let (services, _) = services();
-    let [ann] = users(&services, ["ann"]);
-    let project = add_project(&services, &ann, "photos").id;
-    write_files(&services, &ann, &project);
+    let Fixture { services, ann, project, .. } = fixture();
     let parcel = NewShare { parcel: Some(true), ..new_share("a") };
     let (link, _) = create_link(&services, &ann, &project, &parcel).expect("the link is created");
     let rejection = |change| error_kind(services.shares().change(&ann, &project, &link.id, &change));
@@ -371,10 +377,7 @@ fn update_cannot_make_a_parcel_work_twice() {
 
 #[test]
 fn link_password_is_stored_only_as_a_hash() {
-    let (services, _) = services();
-    let [ann] = users(&services, ["ann"]);
-    let project = add_project(&services, &ann, "photos").id;
-    write_files(&services, &ann, &project);
+    let Fixture { services, ann, project, .. } = fixture();
     let protected = NewShare { password: Some(PASSWORD.to_owned()), ..new_share("a") };
     let (link, secret) = create_link(&services, &ann, &project, &protected).expect("the link is created");
     let text = serde_json::to_string(&link).expect("a record serializes to JSON");
@@ -434,10 +437,7 @@ fn creator_can_update_a_link_and_read_its_secret() {
 
 #[test]
 fn visits_of_a_link_are_counted_once_a_minute() {
-    let (services, store) = services();
-    let [ann] = users(&services, ["ann"]);
-    let project = add_project(&services, &ann, "photos").id;
-    write_files(&services, &ann, &project);
+    let Fixture { services, store, ann, project, .. } = fixture();
     let (link, _) = create_link(&services, &ann, &project, &new_share("a")).expect("the link is created");
     let visits = || services.shares().find(&ann, &project, &link.id).expect("the link is there");
     assert_eq!((visits().opened, visits().last_opened_at), (0, None));
@@ -460,14 +460,11 @@ fn visits_of_a_link_are_counted_once_a_minute() {
 
 #[test]
 fn links_with_long_paths_are_listed_in_short_pages() {
-    let (services, _) = services();
-    let [ann] = users(&services, ["ann"]);
-    let project = add_project(&services, &ann, "photos").id;
-    let drive = write_files(&services, &ann, &project);
-    let actor = Actor::new(Frontend::Dav, 0, 0, "ann");
+    let Fixture { services, ann, project, drive, .. } = fixture();
     let name = Name::new("x".repeat(250)).expect("the name is valid");
-    let create_subfolder =
-        |folder, _| drive.make_folder(&actor, folder, name.clone(), 0o755).expect("the folder is created").id;
+    let create_subfolder = |folder, _| {
+        drive.make_folder(&actor(), folder, name.clone(), 0o755).expect("the folder is created").id
+    };
     let path = drive.path_of((0..300).fold(NodeId::ROOT, create_subfolder)).expect("the folder has a path");
     let deep = NewShare { path: path.to_text(), ..new_share("") };
     for _ in 0..3 {
@@ -489,64 +486,58 @@ fn links_with_long_paths_are_listed_in_short_pages() {
 
 #[test]
 fn link_does_not_open_a_purged_file() {
-    let (services, _) = services();
-    let [ann] = users(&services, ["ann"]);
-    let project = add_project(&services, &ann, "photos").id;
-    let drive = write_files(&services, &ann, &project);
-    let actor = Actor::new(Frontend::Dav, 0, 0, "ann");
-    let name = |text: &str| Name::new(text).expect("the name is valid");
-    let top = drive.make_folder(&actor, NodeId::ROOT, name("top"), 0o755).expect("the folder is created").id;
+    let Fixture { services, ann, project, drive, .. } = fixture();
+    let top =
+        drive.make_folder(&actor(), NodeId::ROOT, name("top"), 0o755).expect("the folder is created").id;
     let from = (NodeId::ROOT, name("a"));
-    drive.rename(&actor, from, (top, name("x"))).expect("the file is moved");
+    drive.rename(&actor(), from, (top, name("x"))).expect("the file is moved");
     let node = drive.lookup(top, &name("x")).expect("the file is there").id;
     let link = Op::Link { node, parent: top, name: name("y") };
-    drive.commit(&actor, Vec::new(), vec![link], Durability::Process).expect("the file has two names");
+    drive.commit(&actor(), Vec::new(), vec![link], Durability::Process).expect("the file has two names");
     let (_, secret) =
         create_link(&services, &ann, &project, &new_share("top/x")).expect("the link is created");
     assert!(open(&services, &secret).is_ok());
-    drive.remove(&actor, NodeId::ROOT, &name("top"), Unlink::Tree).expect("the folder is deleted");
+    drive.remove(&actor(), NodeId::ROOT, &name("top"), Unlink::Tree).expect("the folder is deleted");
     let root = DrivePath::parse("").expect("the path is valid");
     let deleted = drive.history().deleted_in(&root, None, 10).expect("the folder is readable").entries;
-    drive.history().purge_deleted(&actor, &deleted[0].deletion).expect("the folder is purged");
+    drive.history().purge_deleted(&actor(), &deleted[0].deletion).expect("the folder is purged");
     assert_eq!(error_kind(open(&services, &secret)), ErrorKind::NotFound);
 }
 
 #[test]
 fn links_and_stars_of_an_older_release_survive_saving() {
-    let (services, store) = services();
-    let [ann] = users(&services, ["ann"]);
-    let project = add_project(&services, &ann, "photos").id;
-    let drive = write_files(&services, &ann, &project);
-    let actor = Actor::new(Frontend::Dav, 0, 0, "ann");
-    let name = |text: &str| Name::new(text).expect("the name is valid");
-    let id = |text: &str| drive.lookup(NodeId::ROOT, &name(text)).expect("the file exists").id;
-    let commit = |ops| drive.commit(&actor, Vec::new(), ops, Durability::Process).expect("it is committed");
+    let Fixture { services, store, ann, project, drive } = fixture();
+    let id = |drive: &Drive, text: &str| drive.lookup(NodeId::ROOT, &name(text)).expect("the file exists").id;
+    let commit = |drive: &Drive, ops| {
+        drive.commit(&actor(), Vec::new(), ops, Durability::Process).expect("it is committed")
+    };
     let (_, secret) = create_link(&services, &ann, &project, &new_share("a")).expect("the link is created");
-    commit(drive.favorites().set_ops("ann", id("b"), true).expect("there is room"));
+    commit(&drive, drive.favorites().set_ops("ann", id(&drive, "b"), true).expect("there is room"));
     for (key, _) in drive.catalog().records_page(RawTable::Documents, None, 99).expect("they are readable") {
-        commit(vec![Op::SetRecord { table: RawTable::Documents, key, value: None }]);
+        commit(&drive, vec![Op::SetRecord { table: RawTable::Documents, key, value: None }]);
     }
     let services = store.open().expect("the services restart");
     let drive = services.access().open_project(&ann, &project, ProjectAction::Read).expect("it opens").drive;
-    let id = |text: &str| drive.lookup(NodeId::ROOT, &name(text)).expect("the file exists").id;
-    let commit = |ops| drive.commit(&actor, Vec::new(), ops, Durability::Process).expect("it is committed");
     for file in ["a", "b"] {
         write(&drive, "tmp", 6).expect("the file is written");
         let [from, to] = ["tmp", file].map(|text| (NodeId::ROOT, name(text)));
-        commit(vec![Op::Rename { from, to, replace: larder_store::catalog::Replace::Posix }]);
+        commit(&drive, vec![Op::Rename { from, to, replace: larder_store::catalog::Replace::Posix }]);
     }
-    assert_eq!(open(&services, &secret).expect("the link works").node.id, id("a"));
-    assert_eq!(drive.favorites().list("ann").expect("they are readable"), [id("b")]);
+    assert_eq!(open(&services, &secret).expect("the link works").node.id, id(&drive, "a"));
+    assert_eq!(drive.favorites().list("ann").expect("they are readable"), [id(&drive, "b")]);
 }
 
 #[test]
 fn links_into_a_desktop_trash_open_nothing() {
-    let (services, _) = services();
-    let [ann] = users(&services, ["ann"]);
-    let project = add_project(&services, &ann, "photos").id;
-    let drive = write_files(&services, &ann, &project);
-    let name = Name::new(".Trash-1000").expect("the name is valid");
-    drive.make_folder(&Actor::new(Frontend::Dav, 0, 0, "ann"), NodeId::ROOT, name, 0o700).expect("it is new");
+    let Fixture { services, ann, project, drive, .. } = fixture();
+    let [file, whole] =
+        ["a", ""].map(|path| create_link(&services, &ann, &project, &new_share(path)).expect("it exists").1);
+    let trash = drive.make_folder(&actor(), NodeId::ROOT, name(".Trash-1000"), 0o700).expect("it is new");
+    drive.rename(&actor(), (NodeId::ROOT, name("a")), (trash.id, name("a"))).expect("the file is moved");
     let (_, secret) = create_link(&services, &ann, &project, &new_share(".Trash-1000")).expect("it exists");
     assert_eq!(error_kind(open(&services, &secret)), ErrorKind::NotFound);
+    assert_eq!(error_kind(open(&services, &file)), ErrorKind::NotFound);
+    let shared = open(&services, &whole).expect("the project opens").drive;
+    assert_eq!(error_kind(shared.lookup(trash.id, &name("a"))), ErrorKind::NotFound);
+    assert_eq!(shared.tree().total_bytes(NodeId::ROOT, 9).expect("it is listed"), Some(5));
 }

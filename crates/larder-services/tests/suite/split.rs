@@ -109,10 +109,11 @@ fn members_links_and_stars_follow_the_folder() -> Result<()> {
     assert_eq!(roles, [("ann", Role::Owner), ("ben", Role::Editor), ("vic", Role::Viewer)]);
     assert_eq!(new.favorites().list("ben")?, Vec::from_iter(node(&new, "day")));
     let photo = target(&services, &to_photo)?;
-    assert!(Arc::ptr_eq(&photo.drive, &new) && Some(photo.node.id) == node(&new, "day/photo"));
+    assert_eq!([node(&photo.drive, "day/photo"), node(&new, "day/photo")], [Some(photo.node.id); 2]);
     save_photo(&new, photo.node.parent, 7)?;
     assert_eq!(target(&services, &to_photo)?.node.size_bytes(), 7);
-    assert!(Arc::ptr_eq(&target(&services, &to_other)?.drive, &old));
+    let other = target(&services, &to_other)?;
+    assert_eq!([node(&other.drive, "other"), node(&old, "other")], [Some(other.node.id); 2]);
     let inbox = target(&services, &to_inbox)?;
     assert_eq!((inbox.node.id, inbox.upload_bytes_left), (NodeId::ROOT, 7));
     Ok(())

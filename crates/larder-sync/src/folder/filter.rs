@@ -12,7 +12,7 @@ use super::root::LocalRoot;
 use super::summary::RunTracker;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use larder_core::{ChunkId, DrivePath, Error, ErrorKind, Name, NodeKind, Result};
-use larder_drive::desktop_trash::is_trash_name;
+use larder_drive::is_trash_name;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::{ancestors, name};
 use larder_policy::folder_sync::{Row, Rows, SyncAction, SyncPlan};

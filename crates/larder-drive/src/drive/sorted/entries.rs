@@ -3,7 +3,7 @@
 
 use super::SortBy;
 use super::natural::NaturalName;
-use crate::names::{folded, is_clutter};
+use crate::names::{folded, is_clutter, is_trash_name};
 use larder_core::{Name, Node};
 
 /// The sort orders, in the order in which [`SortBy`] declares them. Entries have only one time, so sorting by
@@ -30,9 +30,9 @@ pub(super) struct SortValues {
     numbers: [u64; 2],
 }
 
-/// Returns the sort values of an entry, or `None` for drafts and clutter, which are not listed.
+/// Returns the sort values of an entry, or `None` for drafts, clutter and trashes, which are not listed.
 pub(super) fn sort_values(name: &Name, node: &Node) -> Option<SortValues> {
-    if node.draft || is_clutter(name.as_bytes()) {
+    if node.draft || is_clutter(name.as_bytes()) || is_trash_name(name.as_bytes()) {
         return None;
     }
     // With the sign bit flipped, times before 1970 sort first.

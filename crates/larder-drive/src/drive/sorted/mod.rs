@@ -1,5 +1,5 @@
 //! Lists folders by name, size or time, starting at any offset. These listings are meant for people: folders
-//! come first, names are in natural order, and [clutter](is_clutter) is omitted.
+//! come first, names are in natural order, and [clutter](is_clutter) and desktop trashes are omitted.
 //!
 //! The catalog orders entries only by name and does not support offsets. Additional keys would slow down
 //! every commit for the sake of a few clients. Instead, the first request loads a large folder into an
