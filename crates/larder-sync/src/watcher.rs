@@ -78,12 +78,21 @@ struct WatchState {
 impl FolderWatcher {
     /// Starts a watcher with no folders.
     pub(crate) fn start(changes: &Arc<FolderChanges>) -> Self {
-        let sink = changes.clone();
+        let watcher =
+            Self { watcher: Mutex::default(), is_limited: Mutex::default(), changes: changes.clone() };
+        watcher.reset();
+        watcher
+    }
+
+    /// Drops all watches. After a disk is mounted or unmounted, their paths refer to other folders.
+    pub(crate) fn reset(&self) {
+        let sink = self.changes.clone();
         let config = Config::default().with_event_kinds(EVENTS);
         let watcher = RecommendedWatcher::new(move |event| sink.handle_event(event), config);
         let watcher = watcher.inspect_err(|error| tracing::warn!(%error, "folders cannot be watched")).ok();
-        let is_limited = Mutex::new(watcher.is_none());
-        Self { watcher: Mutex::new(watcher), is_limited, changes: changes.clone() }
+        *self.is_limited.lock() = watcher.is_none();
+        *self.watcher.lock() = watcher;
+        self.changes.state.lock().watched.clear();
     }
 
     /// Starts watching `folder`, but not its subfolders. Returns true if a new watch was added, in which case
@@ -101,10 +110,13 @@ impl FolderWatcher {
             Some(Err(error)) => error,
         };
         self.changes.state.lock().watched.remove(folder);
-        // A folder that was deleted or replaced by a file shows up as a change to its parent.
+        // A folder that was deleted or replaced by a file shows up as a change to its parent, and so does
+        // a folder that becomes readable.
         let is_gone = match &error.kind {
             ErrorKind::PathNotFound => true,
-            ErrorKind::Io(e) => e.kind() == std::io::ErrorKind::NotADirectory,
+            ErrorKind::Io(e) => {
+                matches!(e.kind(), std::io::ErrorKind::NotADirectory | std::io::ErrorKind::PermissionDenied)
+            }
             _ => false,
         };
         if !is_gone && !std::mem::replace(&mut *self.is_limited.lock(), true) {

@@ -120,7 +120,7 @@ pub(crate) fn residency_text(
     file: &Node,
     audience: PageAudience,
 ) -> Result<String> {
-    let hosted = drive.hosted().record(file)?;
+    let hosted = drive.hosted().record(file)?.filter(|_| !drive.hosted().is_in_place());
     let Some(root) = file.manifest_root().filter(|_| hosted.is_some()) else { return Ok(String::new()) };
     let residency = match estimator.estimate(drive.chunks(), root)? {
         LocalState::OnlineOnly => "Online-only",

@@ -299,7 +299,7 @@ impl ResidencyWriter {
         file: &Node,
         out: &mut XmlWriter,
     ) -> Result<()> {
-        let hosted = drive.hosted().record(file)?;
+        let hosted = drive.hosted().record(file)?.filter(|_| !drive.hosted().is_in_place());
         if live == LiveProp::Residency {
             let state = match file.manifest_root().filter(|_| hosted.is_some()) {
                 Some(root) => self.estimator.estimate(drive.chunks(), root)?,

@@ -81,9 +81,8 @@ pub(crate) async fn response(
 /// thumbnails, and must not make host devices send every file in a folder. A page-sized thumbnail means that
 /// someone is viewing the file.
 fn may_generate(drive: &Arc<Drive>, file: &Node, size: ThumbnailSize) -> Result<bool> {
-    let Some(root) =
-        file.manifest_root().filter(|_| size < ThumbnailSize::Preview && drive.hosted().is_enabled())
-    else {
+    let has_hosts = drive.hosted().is_enabled() && !drive.hosted().is_in_place();
+    let Some(root) = file.manifest_root().filter(|_| size < ThumbnailSize::Preview && has_hosts) else {
         return Ok(true);
     };
     Ok(AvailabilityEstimator::default().estimate(drive.chunks(), root)? == LocalState::Available)

@@ -210,8 +210,12 @@ impl Drive {
             copy_locks,
         };
         let commits = Commits::new(&deps, commit_deps);
-        let media =
-            Arc::new(Media { catalog: catalog.clone(), chunks: chunks.clone(), clock: clock.clone() });
+        let media = Arc::new(Media {
+            catalog: catalog.clone(),
+            chunks: chunks.clone(),
+            clock: clock.clone(),
+            hosted: Some(hosted.clone()),
+        });
         let timeline = Timeline::new(catalog.clone(), media.clone(), server.timeline_memory.clone());
         let listing = Listing::new(tree.clone(), is_server.then(|| catalog.clone()), folder_indexes, &media);
         let search = Search::new(tree.clone(), search_memory);

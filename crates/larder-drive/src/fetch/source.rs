@@ -46,6 +46,11 @@ pub trait ChunkSource: Send + Sync {
         false
     }
 
+    /// Returns true if chunks come from a folder that the server shows in place.
+    fn is_in_place(&self) -> bool {
+        false
+    }
+
     /// Returns true if this source may have chunks of the given file.
     fn may_have(&self, _file: NodeId) -> bool {
         true

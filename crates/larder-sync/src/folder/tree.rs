@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -80,6 +81,30 @@ impl LocalTree {
     pub(crate) fn open(path: &Path) -> Result<Self> {
         let root = LocalRoot::open(path, String::new(), Arc::default())?;
         Ok(Self { root, excluded: Vec::new() })
+    }
+
+    /// Like [`LocalTree::open`], but follows only those symlinks in `path` that belong to root or to this
+    /// process's user. Another user could otherwise replace their folder with a link to our private files.
+    ///
+    /// # Errors
+    /// `Denied` for any other symlink; errors from [`LocalTree::open`].
+    pub(crate) fn open_trusted(path: &Path) -> Result<Self> {
+        let tree = Self::open(path)?;
+        let io_error = |e| Error::io(path.display().to_string(), e);
+        let opened = tree.root.folder(b"").and_then(|top| File::from(top).metadata()).map_err(io_error)?;
+        for ancestor in path.ancestors() {
+            let found = ancestor.symlink_metadata().map_err(io_error)?;
+            let is_trusted = if found.is_symlink() {
+                [0, rustix::process::geteuid().as_raw()].contains(&found.uid())
+            } else {
+                // The folder may have been a symlink at the moment when it was opened.
+                ancestor != path || (found.dev(), found.ino()) == (opened.dev(), opened.ino())
+            };
+            if !is_trusted {
+                return Err(Error::denied(format!("{} is another user's symlink", ancestor.display())));
+            }
+        }
+        Ok(tree)
     }
 
     /// Also excludes the items at `paths`.

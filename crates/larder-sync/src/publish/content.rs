@@ -3,7 +3,6 @@
 
 use super::PublishState;
 use super::records::item_by_node;
-use crate::folder::tree::LocalTree;
 use larder_core::{ChunkId, LazyManifest, ManifestEntry, ManifestRoot, NodeId, Result};
 use std::collections::VecDeque;
 use std::fs::File;
@@ -25,7 +24,8 @@ pub(super) struct ChunkFinder {
 struct OpenFile {
     node: NodeId,
     manifest_root: ManifestRoot,
-    file: File,
+    /// `None` before the first read, and after [`ChunkFinder::close_files`].
+    file: Option<File>,
     /// The id, offset and length of each chunk, sorted by id.
     chunks: Vec<(ChunkId, u64, u32)>,
 }
@@ -35,6 +35,13 @@ impl ChunkFinder {
     pub(super) fn find(&mut self, shared: &PublishState, node: NodeId, id: &ChunkId, buffer: &mut Vec<u8>) {
         if let Err(error) = self.try_find(shared, node, id, buffer) {
             tracing::debug!(%node, %error, "published file cannot be read");
+        }
+    }
+
+    /// Closes all files, so that their disk can be unmounted. Their chunk lists stay cached.
+    pub(super) fn close_files(&mut self) {
+        for open_file in &mut self.open_files {
+            open_file.file = None;
         }
     }
 
@@ -48,9 +55,14 @@ impl ChunkFinder {
         let Some(file) = self.file(shared, node)? else { return Ok(()) };
         let Ok(index) = file.chunks.binary_search_by_key(id, |(id, ..)| *id) else { return Ok(()) };
         let (_, offset, length) = file.chunks[index];
+        if file.file.is_none() {
+            let Some(path) = shared.path_of(node)? else { return Ok(()) };
+            file.file = Some(shared.open_tree()?.open_file(&path)?);
+        }
         let start = buffer.len();
         buffer.resize(start + length as usize, 0);
-        let is_read = file.file.read_exact_at(&mut buffer[start..], offset).is_ok();
+        let is_read =
+            file.file.as_ref().is_some_and(|file| file.read_exact_at(&mut buffer[start..], offset).is_ok());
         if is_read && ChunkId::from_body(&buffer[start..]) == *id {
             return Ok(());
         }
@@ -65,8 +77,8 @@ impl ChunkFinder {
         Ok(())
     }
 
-    /// Opens the local file that was published as `node`, along with the chunk list of the published content.
-    fn file(&mut self, shared: &PublishState, node: NodeId) -> Result<Option<&OpenFile>> {
+    /// Returns the cache entry for `node`, which has the chunk list of the published content.
+    fn file(&mut self, shared: &PublishState, node: NodeId) -> Result<Option<&mut OpenFile>> {
         let drive = &shared.deps.drive;
         let Some((_, item)) = item_by_node(drive.catalog(), node)? else { return Ok(None) };
         let manifest_root = item.manifest_root;
@@ -75,10 +87,8 @@ impl ChunkFinder {
             && let Some(file) = self.open_files.remove(at)
         {
             self.open_files.push_back(file);
-            return Ok(self.open_files.back());
+            return Ok(self.open_files.back_mut());
         }
-        let Some(path) = shared.path_of(node)? else { return Ok(None) };
-        let file = LocalTree::open(&shared.settings.dir)?.open_file(&path)?;
         let mut manifest = LazyManifest::new(&manifest_root)?;
         for _ in 0..manifest_root.depth {
             manifest.expand_pages(&(0..manifest_root.size_bytes), |page| {
@@ -94,7 +104,7 @@ impl ChunkFinder {
             let Some(oldest) = self.open_files.pop_front() else { break };
             cached -= oldest.chunks.len();
         }
-        self.open_files.push_back(OpenFile { node, manifest_root, file, chunks });
-        Ok(self.open_files.back())
+        self.open_files.push_back(OpenFile { node, manifest_root, file: None, chunks });
+        Ok(self.open_files.back_mut())
     }
 }

@@ -29,6 +29,7 @@ impl PublishState {
     ///
     /// # Errors
     /// `Unavailable` if too many files are missing or publishing has stopped, or any error from the index.
+    /// For a folder that is shown in place, missing files are `NotFound`.
     pub(super) fn check_missing(&self, tree: &LocalTree, root_node: NodeId) -> Result<()> {
         let [mut files, mut missing] = [0_u64; 2];
         let mut folders = vec![(TreePath::new(), root_node)];
@@ -52,6 +53,10 @@ impl PublishState {
         let max_delete = if is_first_scan { self.settings.max_delete } else { MaxDelete::default() };
         if max_delete.allows(missing, files) {
             return Ok(());
+        }
+        if self.is_in_place() {
+            let message = format!("{missing} of {files} files are missing: mount the folder's disk");
+            return Err(Error::not_found(message));
         }
         let dir = self.settings.dir.display();
         Err(Error::unavailable(format!(

@@ -4,24 +4,27 @@
 //! - `scan` compares the folder with the published items and commits the differences to the device's drive,
 //!   whose outbox sends them. `wanted_item` builds the operations. Publishing is one-way: changes that others
 //!   make in the project are never applied locally.
+//! - `in_place` runs the publisher inside a server, for a folder on the server's own disk.
 //! - `known_folder` detects when the local folder has been replaced by a different one.
 //! - `content` reads the chunks that others request, and `records` stores the published items.
 //!
 //! See `docs/design/published-folders.md` and `docs/decisions/0373-publishers-report-file-hashes.md`.
 
 mod content;
+mod in_place;
 mod known_folder;
 mod records;
 mod scan;
 mod wanted_item;
 
 use crate::SyncDeps;
+use crate::folder::tree::LocalTree;
 use crate::watcher::{ChangedFolders, FolderChanges, FolderWatcher};
 use content::ChunkFinder;
 use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{ChunkId, DrivePath, Error, ErrorKind, KeepHosted, Name, Node, NodeId, NodeKind, Result};
-use larder_device_proto::{HostedFile, MAX_HOSTED_FILES, SendingPause};
-use larder_drive::{Actor, Fetcher, Stoppable, Worker};
+use larder_device_proto::{HostedFile, MAX_HOSTED_FILES, Origin, SendingPause};
+use larder_drive::{Actor, Drive, Fetcher, Stoppable, Worker};
 use larder_policy::Retry;
 use larder_policy::folder_sync::path::join;
 use larder_policy::folder_sync::{ChangeToken, MaxDelete, TreePath};
@@ -35,7 +38,7 @@ use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -76,7 +79,7 @@ pub struct PublishStatus {
     /// Bytes read to build manifests since startup.
     pub read_bytes: u64,
     /// The number of items skipped because their name is taken in the project, their folder was deleted
-    /// there, or the project cannot store them. The log lists each item and the reason.
+    /// there, they cannot be read, or the project cannot store them. The log lists each item and the reason.
     #[serde(rename = "skipped")]
     pub skipped_count: u64,
     /// The error from the last scan, if it failed.
@@ -91,20 +94,29 @@ pub(crate) type FindChunk = Box<dyn Fn(NodeId, &ChunkId, &mut Vec<u8>) + Send + 
 /// Publishes a folder until it is dropped.
 pub struct Publication {
     shared: Arc<PublishState>,
-    _workers: [Worker<PublishState>; 2],
+    _workers: Vec<Worker<PublishState>>,
+}
+
+struct PublishDeps {
+    drive: Arc<Drive>,
+    actor: Actor,
+    /// The server that `drive` mirrors, or `None` if this is the server, which shows the folder in place.
+    origin: Option<Arc<dyn Origin>>,
 }
 
 struct PublishState {
-    deps: SyncDeps,
+    deps: PublishDeps,
     settings: PublishSettings,
     /// The node of the published folder, once it is known.
     root_node: OnceLock<NodeId>,
     changes: Arc<FolderChanges>,
     /// The files that turned out to have changed when others requested them.
     stale_files: Mutex<HashSet<NodeId>>,
-    /// Finds the chunks that peers request directly.
+    /// Finds the chunks that peers request directly, or that the server reads in place.
     peer_finder: Mutex<ChunkFinder>,
     read_bytes: AtomicU64,
+    /// True if the last scan of a folder that is shown in place did not find the folder or its files.
+    is_missing: AtomicBool,
     /// The number of skipped items per folder. Folders with none are omitted.
     skipped: Mutex<HashMap<NodeId, u64>>,
     /// Other users' files that differ from the local files of the same name.
@@ -124,21 +136,11 @@ struct FileDifference {
 impl Publication {
     /// Starts publishing a folder in the project that `deps` mirrors.
     pub fn start(deps: SyncDeps, settings: PublishSettings) -> Result<Self> {
-        let shared = Arc::new(PublishState {
-            deps,
-            settings,
-            root_node: OnceLock::new(),
-            changes: Arc::default(),
-            stale_files: Mutex::default(),
-            peer_finder: Mutex::default(),
-            read_bytes: AtomicU64::new(0),
-            skipped: Mutex::default(),
-            known_differences: Mutex::default(),
-            outcome: Mutex::default(),
-        });
+        let SyncDeps { drive, actor, origin, .. } = deps;
+        let shared = PublishState::new(PublishDeps { drive, actor, origin: Some(origin.clone()) }, settings);
         let scanning = Worker::spawn("larder-publish", &shared, PublishState::scan)?;
-        let serving = Worker::spawn("larder-hold", &shared, PublishState::serve)?;
-        Ok(Self { shared, _workers: [scanning, serving] })
+        let serving = Worker::spawn("larder-hold", &shared, move |shared| shared.serve(&*origin))?;
+        Ok(Self { shared, _workers: vec![scanning, serving] })
     }
 
     /// Returns the current status.
@@ -177,11 +179,38 @@ pub(crate) fn published_files(catalog: &dyn Catalog) -> impl Iterator<Item = Res
 impl Stoppable for PublishState {
     fn stop(&self) {
         self.changes.stop();
-        self.deps.origin.shut_down();
+        if let Some(origin) = &self.deps.origin {
+            origin.shut_down();
+        }
     }
 }
 
 impl PublishState {
+    fn new(deps: PublishDeps, settings: PublishSettings) -> Arc<Self> {
+        Arc::new(Self {
+            deps,
+            settings,
+            root_node: OnceLock::new(),
+            changes: Arc::default(),
+            stale_files: Mutex::default(),
+            peer_finder: Mutex::default(),
+            read_bytes: AtomicU64::new(0),
+            skipped: Mutex::default(),
+            known_differences: Mutex::default(),
+            outcome: Mutex::default(),
+            is_missing: AtomicBool::new(false),
+        })
+    }
+
+    fn is_in_place(&self) -> bool {
+        self.deps.origin.is_none()
+    }
+
+    fn open_tree(&self) -> Result<LocalTree> {
+        let dir = &self.settings.dir;
+        if self.is_in_place() { LocalTree::open_trusted(dir) } else { LocalTree::open(dir) }
+    }
+
     /// Publishes the folder and then its changes, until stopped.
     fn scan(&self) {
         let watcher = FolderWatcher::start(&self.changes);
@@ -213,7 +242,8 @@ impl PublishState {
     /// No change is pushed for these files, so the server would not otherwise learn that this device has
     /// them.
     fn register_preexisting_files(&self) -> Result<()> {
-        self.register_again_after_login()?;
+        let Some(origin) = &self.deps.origin else { return Ok(()) };
+        self.register_again_after_login(&**origin)?;
         let PublishState { deps, settings, .. } = self;
         let catalog = deps.drive.catalog();
         loop {
@@ -232,7 +262,7 @@ impl PublishState {
                 }));
             }
             if !files.is_empty() {
-                deps.origin.register_hosted(&files, settings.keep)?;
+                origin.register_hosted(&files, settings.keep)?;
             }
             self.commit(nodes.into_iter().map(|node| records::set_unreported(node, false)).collect())?;
         }
@@ -240,7 +270,7 @@ impl PublishState {
 
     /// Registers all published files with the server again after a login. This machine may now count as a new
     /// device, and the server would otherwise look for the files on the old one.
-    fn register_again_after_login(&self) -> Result<()> {
+    fn register_again_after_login(&self, origin: &dyn Origin) -> Result<()> {
         let PublishState { deps, settings, .. } = self;
         let catalog = deps.drive.catalog();
         if records::last_login(catalog)?.as_deref() == Some(&settings.login_hash.0[..]) {
@@ -248,7 +278,7 @@ impl PublishState {
         }
         // No hashes are sent and nothing is asked to be kept, because the server already knows the hashes of
         // the files, and continues to keep the content that it has.
-        let report = |files: &[HostedFile]| deps.origin.register_hosted(files, KeepHosted::Never);
+        let report = |files: &[HostedFile]| origin.register_hosted(files, KeepHosted::Never);
         let mut files = Vec::new();
         for item in records::files(catalog) {
             let PublishedItem { node, manifest_root, .. } = item?;
@@ -264,6 +294,13 @@ impl PublishState {
         self.commit(vec![records::set_last_login(&settings.login_hash)])
     }
 
+    /// Makes a folder that was missing readable again, without waiting for the end of the scan.
+    fn record_found(&self) {
+        if self.is_missing.swap(false, Ordering::Relaxed) {
+            *self.outcome.lock() = (false, None);
+        }
+    }
+
     fn record_outcome(&self, outcome: &Result<()>, was_full_scan: bool) {
         let last_error = outcome.as_ref().err().map(ToString::to_string);
         let mut last_outcome = self.outcome.lock();
@@ -277,14 +314,14 @@ impl PublishState {
     }
 
     /// Serves the server's chunk requests until stopped.
-    fn serve(&self) {
+    fn serve(&self, origin: &dyn Origin) {
         let mut retry = Retry::new(MAX_SYNC_DELAY);
         while !self.changes.is_stopped() {
             let start = Instant::now();
             let mut finder = ChunkFinder::default();
             let mut find = |node, id: &ChunkId, buffer: &mut Vec<u8>| finder.find(self, node, id, buffer);
             let served = tracing::debug_span!("serve")
-                .in_scope(|| self.deps.origin.serve_hosted(&mut find, &|| self.sending_pause()));
+                .in_scope(|| origin.serve_hosted(&mut find, &|| self.sending_pause()));
             if let Err(error) = served {
                 tracing::debug!(%error, "lost the connection for serving published files");
             }

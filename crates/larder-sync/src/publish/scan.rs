@@ -65,7 +65,7 @@ impl<'a> PublishScan<'a> {
         changed: &ChangedFolders,
     ) -> Result<Self> {
         let dir = &shared.settings.dir;
-        let tree = LocalTree::open(dir)?.excluding(&shared.settings.excluded);
+        let tree = shared.open_tree()?.excluding(&shared.settings.excluded);
         let root_node = shared.root_node()?;
         let is_same_folder = shared.is_same_folder(&tree, root_node)?;
         let folders = match changed {
@@ -118,6 +118,7 @@ impl<'a> PublishScan<'a> {
             Err(error) if error.kind() == ErrorKind::NotFound && !path.is_empty() => return Ok(()),
             Err(error) if !path.is_empty() => {
                 tracing::warn!(%error, "folder cannot be read");
+                self.shared.skipped.lock().insert(folder, 1);
                 return Ok(());
             }
             listing => listing?,
@@ -125,8 +126,16 @@ impl<'a> PublishScan<'a> {
         if listing.names().next().is_none() && path.is_empty() {
             self.shared.check_missing(&self.tree, folder)?;
         }
+        if path.is_empty() {
+            self.shared.record_found();
+        }
         self.shared.skipped.lock().remove(&folder);
-        listing.unknown.iter().for_each(|name| drop(published.remove(name)));
+        for name in &listing.unknown {
+            published.remove(name);
+            if self.shared.is_in_place() {
+                self.skip(folder, &join(path, name.as_bytes()), "it is a mount point or cannot be read");
+            }
+        }
         for entry in listing.entries {
             let previous = published.remove(&entry.name);
             let item = FoundItem { path: join(path, entry.name.as_bytes()), folder, entry };
@@ -256,7 +265,10 @@ impl<'a> PublishScan<'a> {
             return Ok(Some(item.node));
         }
         let has_changed = |item: &PublishedItem| {
-            item.change_token != entry.change_token || self.shared.stale_files.lock().remove(&item.node)
+            // FAT and exFAT assign new inode numbers whenever the disk is mounted.
+            let id = if self.shared.is_in_place() { entry.change_token.id } else { item.change_token.id };
+            ChangeToken { id, ..item.change_token } != entry.change_token
+                || self.shared.stale_files.lock().remove(&item.node)
         };
         if previous.as_ref().is_some_and(|item| !has_changed(item)) {
             return Ok(None);
@@ -281,8 +293,12 @@ impl<'a> PublishScan<'a> {
                 Ok(None) => return Ok(None),
                 // The file was temporary or has been renamed. Either way, its folder will be compared again.
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+                // The store is full, so the scan has to be repeated later.
+                Err(error) if error.kind() == ErrorKind::NoSpace => return Err(error),
                 Err(error) => {
+                    self.shared.check_stopped()?;
                     tracing::warn!(%error, "file cannot be read");
+                    *self.shared.skipped.lock().entry(folder).or_default() += 1;
                     return Ok(None);
                 }
             },
@@ -319,7 +335,10 @@ impl<'a> PublishScan<'a> {
         let manifest = known.and_then(|item| drive.contents().local_manifest(&item.manifest_root).ok());
         let known = manifest.map(KnownChunks::new).unwrap_or_default();
         for _ in 0..MAX_READ_ATTEMPTS {
-            let read = self.tree.read(path, &known, |id, page| chunks.put(lease, &id, page).map(drop))?;
+            let read = self.tree.read(path, &known, |id, page| {
+                self.shared.check_stopped()?;
+                chunks.put(lease, &id, page).map(drop)
+            })?;
             if let Some(ChunkedFile { manifest_root, .. }) = &read {
                 self.shared.read_bytes.fetch_add(manifest_root.size_bytes, Ordering::Relaxed);
                 return Ok(read);
@@ -391,7 +410,12 @@ impl<'a> PublishScan<'a> {
                 return Ok(None);
             }
         };
-        ops.extend(wanted.host_op(drive, node, self.shared.settings.keep)?);
+        if !self.shared.is_in_place() {
+            ops.extend(wanted.host_op(drive, node, self.shared.settings.keep)?);
+        } else if let Some(record) = wanted.in_place_op(drive) {
+            // A server accepts a file without its chunks only if this record exists already.
+            self.shared.commit(vec![record])?;
+        }
         let manifest_root = if let NodeContent::File(manifest_root) = content {
             manifest_root.clone()
         } else {
@@ -402,6 +426,10 @@ impl<'a> PublishScan<'a> {
                 .store_ops(folder),
         );
         self.shared.commit(ops)?;
+        if self.shared.is_in_place() {
+            // Read the date taken now, while the file is in the page cache.
+            drive.media().read_missing([&drive.catalog().node(node)?])?;
+        }
         Ok(is_folder.then_some(node))
     }
 

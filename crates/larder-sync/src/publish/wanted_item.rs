@@ -36,6 +36,15 @@ impl WantedItem<'_> {
         Op::Create { parent: self.folder, name: self.entry.name.clone(), node: Box::new(node) }
     }
 
+    /// Like [`WantedItem::host_op`], for content that the server reads in place. Its record lists no hosts.
+    pub(super) fn in_place_op(&self, drive: &Drive) -> Option<Op> {
+        let NodeContent::File(manifest_root) = &self.content else { return None };
+        let hash = self.hash.filter(|_| manifest_root.content_hash().is_none());
+        let hosted = HostedContent::new(drive.now(), KeepHosted::Never, Vec::new());
+        let hosted = HostedContent { is_committed: true, hash, ..hosted };
+        (manifest_root.size_bytes > 0).then(|| hosted.to_op(manifest_root))
+    }
+
     /// Returns the operation that records this device as a host of the item's content, where `node` is the
     /// item's node. Returns `None` for an item without chunks.
     ///

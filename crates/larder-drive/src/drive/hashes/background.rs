@@ -86,7 +86,7 @@ impl Project {
     fn step(&mut self) -> bool {
         let Some((catalog, chunks)) = self.catalog.upgrade().zip(self.chunks.upgrade()) else { return true };
         if !self.backlog.media_files.is_empty() {
-            self.read_media(&Media { catalog, chunks, clock: self.clock.clone() });
+            self.read_media(&Media { catalog, chunks, clock: self.clock.clone(), hosted: None });
             return false;
         }
         if self.current.is_none() {

@@ -98,6 +98,18 @@ impl HostedContents {
         }
     }
 
+    /// Returns true if the content is in a folder on the server's own disk, so that reading it is cheap.
+    pub fn is_in_place(&self) -> bool {
+        self.fetcher().is_some_and(|fetcher| fetcher.source().is_in_place())
+    }
+
+    /// Reads a chunk of `file` from the folder that the project shows in place. Returns `None` if there is no
+    /// such folder, or its disk is missing.
+    pub(super) fn read_in_place(&self, file: NodeId, id: &ChunkId) -> Option<Result<Bytes>> {
+        let fetcher = self.fetcher()?;
+        (self.is_in_place() && fetcher.source().rejection(file).is_none()).then(|| fetcher.chunk(file, id))
+    }
+
     /// Returns the name of a host device, or an empty string if the device has been removed.
     pub fn device_name(&self, id: &str) -> Result<String> {
         self.fetcher().map_or_else(|| Ok(String::new()), |fetcher| fetcher.source().device_name(id))

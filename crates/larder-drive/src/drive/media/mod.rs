@@ -14,11 +14,11 @@ mod headers;
 pub(crate) mod timeline;
 
 use super::content::read_next_block;
-use crate::Clock;
 use crate::indexing::INDEXING_TIMEOUT;
+use crate::{Clock, HostedContents};
 use bytes::Bytes;
 use larder_core::{
-    ChunkId, Error, ErrorKind, ManifestCursor, ManifestRoot, Name, Node, Result, Timestamp, stop,
+    ChunkId, Error, ErrorKind, ManifestCursor, ManifestRoot, Name, Node, NodeId, Result, Timestamp, stop,
 };
 use larder_store::catalog::RawTable;
 use larder_store::{Catalog, ChunkStore, Commit, DirEntry, Durability, Op};
@@ -56,6 +56,8 @@ pub struct Media {
     pub(super) catalog: Arc<dyn Catalog>,
     pub(super) chunks: Arc<dyn ChunkStore>,
     pub(super) clock: Clock,
+    /// Reads files that are shown in place. `None` in the background task, which must not wake their disk.
+    pub(super) hosted: Option<Arc<HostedContents>>,
 }
 
 impl Media {
@@ -94,7 +96,7 @@ impl Media {
                 self.store(ops);
                 return Err(still_reading_error());
             }
-            match read_info(&*self.chunks, root) {
+            match read_info(self, node.id, root) {
                 Ok(info) => {
                     let value = Some(postcard::to_stdvec(&info).expect("plain records always encode"));
                     ops.push(Op::SetRecord { table: RawTable::Media, key: root.digest().to_vec(), value });
@@ -155,7 +157,8 @@ fn still_reading_error() -> Error {
 }
 
 /// Parses the headers of the content under `root`, as far as they fit in [`MAX_CHUNKS`].
-fn read_info(chunks: &dyn ChunkStore, root: &ManifestRoot) -> Result<MediaInfo> {
+fn read_info(media: &Media, file: NodeId, root: &ManifestRoot) -> Result<MediaInfo> {
+    let Media { chunks, hosted, .. } = media;
     let loaded = RefCell::new(HashMap::<ChunkId, Bytes>::new());
     let get = |id: &ChunkId| -> Result<Bytes> {
         let mut loaded = loaded.borrow_mut();
@@ -169,7 +172,9 @@ fn read_info(chunks: &dyn ChunkStore, root: &ManifestRoot) -> Result<MediaInfo> 
         if chunks.is_offloaded(id) {
             return Err(Error::unavailable("the content is offloaded"));
         }
-        let chunk = chunks.get(id)?;
+        let chunk = chunks.get(id).or_else(|error| {
+            hosted.as_ref().and_then(|hosted| hosted.read_in_place(file, id)).unwrap_or(Err(error))
+        })?;
         loaded.insert(*id, chunk.clone());
         Ok(chunk)
     };

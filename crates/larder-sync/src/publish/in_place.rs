@@ -1,0 +1,169 @@
+//! Shows a folder on the server's own disk in place. Scans commit directly to the project's drive, and the
+//! drive reads chunks directly from the files.
+//!
+//! Unlike a device, a server lets its disks sleep, so it scans periodically only where inotify is not enough.
+
+use super::records::last_folder;
+use super::scan::PublishScan;
+use super::{Publication, PublishDeps, PublishSettings, PublishState};
+use crate::folder::tree::FolderId;
+use crate::watcher::{ChangedFolders, FolderWatcher};
+use larder_core::{ChunkId, DrivePath, Error, ErrorKind, KeepHosted, NodeId, Result};
+use larder_device_proto::{Cancel, ChunkCallback};
+use larder_drive::{Actor, ChunkSource, Drive, Worker};
+use larder_policy::Retry;
+use larder_policy::folder_sync::MaxDelete;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+/// How often to check whether a disk was mounted at the folder, which inotify does not report. The kernel
+/// serves the check from its cache.
+const MOUNT_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval between full scans of a folder whose changes may go unreported, and the maximum retry delay.
+const RESCAN_INTERVAL: Duration = Duration::from_secs(3600);
+/// Magic numbers of the file systems that can change without this kernel's knowledge: NFS, CIFS, SMB2, FUSE,
+/// 9P and Ceph. See statfs(2).
+const REMOTE_FILE_SYSTEMS: [u32; 6] =
+    [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x6573_5546, 0x0102_1997, 0x00c3_6400];
+
+impl Publication {
+    /// Starts showing `dir`, without the relative paths in `excluded`, as the whole of a server's `drive`.
+    /// `attach` receives the source from which the drive must fetch its chunks. Does not access the folder.
+    ///
+    /// # Errors
+    /// Errors from spawning a thread.
+    pub fn start_in_place(
+        drive: Arc<Drive>,
+        actor: Actor,
+        dir: PathBuf,
+        excluded: Vec<PathBuf>,
+        attach: impl FnOnce(Arc<dyn ChunkSource>),
+    ) -> Result<Self> {
+        let settings = PublishSettings {
+            dir,
+            excluded,
+            folder: DrivePath::default(),
+            keep: KeepHosted::Never,
+            login_hash: ChunkId([0; 32]),
+            max_delete: MaxDelete::default(),
+        };
+        let shared = PublishState::new(PublishDeps { drive, actor, origin: None }, settings);
+        attach(Arc::new(FolderChunks(Arc::downgrade(&shared))));
+        let scanning = Worker::spawn("larder-show", &shared, PublishState::scan_in_place)?;
+        Ok(Self { shared, _workers: vec![scanning] })
+    }
+}
+
+impl PublishState {
+    /// Scans the folder and then its changes, until stopped.
+    fn scan_in_place(&self) {
+        let watcher = FolderWatcher::start(&self.changes);
+        let mut changed = ChangedFolders::All;
+        let mut retry = Retry::new(RESCAN_INTERVAL);
+        let mut watched_id = self.folder_id();
+        let mut next_full_scan = None;
+        while !self.changes.is_stopped() {
+            let folder_id = self.folder_id();
+            if folder_id != watched_id {
+                watched_id = folder_id;
+                watcher.reset();
+            }
+            // A watch ends when its disk is unmounted, even if the disk is back by now.
+            if watcher.watch(&self.settings.dir) || self.outcome.lock().1.is_some() {
+                changed = ChangedFolders::All;
+            }
+            let outcome = PublishScan::new(self, &watcher, &changed).and_then(PublishScan::run);
+            let is_missing = outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound);
+            self.is_missing.store(is_missing, Ordering::Relaxed);
+            self.record_outcome(&outcome, changed == ChangedFolders::All);
+            if changed == ChangedFolders::All {
+                next_full_scan = None;
+            }
+            if outcome.is_err() && !is_missing {
+                next_full_scan = Some(Instant::now() + retry.next_delay(self.deps.drive.jitter()));
+            } else {
+                retry.succeeded();
+                if is_missing || watcher.is_limited() || self.is_remote() {
+                    next_full_scan.get_or_insert_with(|| Instant::now() + RESCAN_INTERVAL);
+                }
+            }
+            changed = self.wait_for_changes(folder_id, next_full_scan);
+        }
+    }
+
+    /// Waits until files change, the folder is no longer `folder_id`, a full scan is due, or scanning stops.
+    fn wait_for_changes(
+        &self,
+        folder_id: Option<FolderId>,
+        next_full_scan: Option<Instant>,
+    ) -> ChangedFolders {
+        loop {
+            let changed = self.changes.wait(MOUNT_CHECK_INTERVAL);
+            let is_due = next_full_scan.is_some_and(|due| due <= Instant::now());
+            if is_due || self.changes.is_stopped() || self.folder_id() != folder_id {
+                return ChangedFolders::All;
+            }
+            if let Some(changed) = changed {
+                return changed;
+            }
+        }
+    }
+
+    /// Returns the id of the folder that is at the path now, or `None` if it cannot be opened.
+    fn folder_id(&self) -> Option<FolderId> {
+        self.open_tree().and_then(|tree| tree.id()).ok()
+    }
+
+    fn is_remote(&self) -> bool {
+        rustix::fs::statfs(&self.settings.dir)
+            .is_ok_and(|disk| REMOTE_FILE_SYSTEMS.contains(&(disk.f_type as u32)))
+    }
+}
+
+/// Reads chunks from a folder that is shown in place. The reference is weak because the drive owns its source.
+struct FolderChunks(Weak<PublishState>);
+
+impl FolderChunks {
+    /// Returns the publisher's state, or `Unavailable` if the scanned folder is not there.
+    fn present_folder(&self) -> Result<Arc<PublishState>> {
+        if let Some(shared) = self.0.upgrade()
+            && !shared.is_missing.load(Ordering::Relaxed)
+            && shared.folder_id() == last_folder(shared.deps.drive.catalog())?
+        {
+            return Ok(shared);
+        }
+        Err(Error::unavailable("the disk with this file is not connected to the server").hosted_elsewhere())
+    }
+}
+
+impl ChunkSource for FolderChunks {
+    fn chunks(
+        &self,
+        file: NodeId,
+        ids: &[ChunkId],
+        cancel: &Cancel,
+        on_chunk: ChunkCallback<'_>,
+    ) -> Result<()> {
+        let shared = self.present_folder()?;
+        for (index, id) in ids.iter().enumerate() {
+            if cancel.is_cancelled() {
+                return Err(Error::unavailable("the read was canceled"));
+            }
+            let mut body = Vec::new();
+            let mut finder = shared.peer_finder.lock();
+            finder.find(&shared, file, id, &mut body);
+            finder.close_files();
+            drop(finder);
+            on_chunk(index, (!body.is_empty()).then(|| body.into()))?;
+        }
+        Ok(())
+    }
+
+    fn rejection(&self, _file: NodeId) -> Option<Error> {
+        self.present_folder().err()
+    }
+
+    fn shut_down(&self) {}
+}
