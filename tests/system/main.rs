@@ -29,6 +29,7 @@ mod server {
     mod rooms;
     mod schema;
     pub mod shares;
+    mod shown_folders;
     mod thumbnails;
     mod uploads;
 }

@@ -30,6 +30,8 @@ pub struct Ready {
     pub mount: Option<PathBuf>,
     /// The local folder that is published.
     pub published: Option<PathBuf>,
+    /// A line about each folder that is shown in place, or no longer shown.
+    pub shown: Vec<String>,
     /// Number of projects mounted under the mount point, if it shows a whole server.
     pub projects: Option<usize>,
     /// True if the mount is read-only.
@@ -96,6 +98,7 @@ impl Ready {
         ]
         .into_iter()
         .flatten()
+        .chain(self.shown.iter().map(|line| format!("Folder   {line}")))
         .collect()
     }
 
@@ -191,6 +194,10 @@ impl Ready {
                 "to allow other machines (over TLS), set `listen = \"0.0.0.0\"` in /etc/larder/larder.toml"
                     .to_owned()
             }
+            // A complete command would have to repeat `--show`.
+            None if !self.shown.is_empty() => {
+                "to allow other machines (over TLS), restart with `--listen 0.0.0.0` added".to_owned()
+            }
             None => {
                 format!(
                     "to allow other machines (over TLS), run `{} {up_command} --listen 0.0.0.0`",
@@ -226,6 +233,7 @@ impl Ready {
             "fingerprint": self.fingerprint,
             "mount": self.mount.as_ref().map(shown),
             "published": self.published.as_ref().map(shown),
+            "shown": self.shown,
             "projects": self.projects,
             "no_mount": self.mount_error,
             "data": shown(&self.data),

@@ -14,6 +14,7 @@ use crate::control::handlers::{DaemonDeps, RequestHandler};
 use crate::control::{client, rest, server};
 use crate::drive::mounts::{Mounts, create_mount_point, remount_dead_mounts, warn_about_dead_mounts};
 use crate::drive::open_drive::OpenDrive;
+use crate::drive::shown_folders;
 use crate::metrics::Metrics;
 use crate::notify::{self, Notifier};
 use crate::remote::desktop_thumbnails::DesktopThumbnails;
@@ -122,6 +123,9 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
     let data = plan.store.data.clone();
     // Report bad settings or an address in use before creating any files.
     plan.check_certificate()?;
+    if let Some(http) = &plan.http {
+        shown_folders::check(&http.show, &plan.store, plan.mount.as_ref().map(|mount| mount.dir.clone()))?;
+    }
     let source = plan.http.as_ref().and_then(|http| http.certificate.as_ref());
     let socket = plan.http.as_ref().map(|http| http_server::reserve(http.listen)).transpose()?;
     let opened = Arc::new(open(plan.store.clone()).await?);
@@ -143,6 +147,7 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
             let mut http_server =
                 HttpServer::open(http, socket, metrics, plan.admin_password, notifier.clone())?;
             opened.services()?.audit().record_settings(&audited_settings(&plan.store, http));
+            ready.shown = opened.shown_folders.start(&*opened.services()?, &opened.settings, http);
             ready.generated_password = http_server.generated_password.take();
             ready.url = Some(http_server.address.dav_url());
             ready.is_local_only = http.listen.ip().is_loopback();

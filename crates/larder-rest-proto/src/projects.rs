@@ -38,6 +38,10 @@ pub struct Project {
     /// True for the project that was created with a user's account, as long as it has no other members.
     #[serde(default)]
     pub private: bool,
+    /// True if the project shows a folder on the server in place. Its files are read-only for every role, and
+    /// have no backup or earlier versions.
+    #[serde(default)]
+    pub in_place: bool,
     /// When a deleted project will be purged. Null if the project has not been deleted.
     #[schema(format = DateTime)]
     pub purged_at: Option<String>,

@@ -51,6 +51,7 @@ mod records;
 mod schedules;
 mod secrets_key;
 mod shares;
+mod shown_folders;
 mod split;
 mod sweeps;
 mod tokens;
@@ -89,6 +90,7 @@ pub use records::{
 };
 pub use schedules::{ClaimedRun, RunClaim, RunReport, ScheduleSpec, Schedules};
 pub use shares::{ShareLinks, ShareTarget, unknown_link};
+pub use shown_folders::ShownProject;
 pub use tokens::{NewToken, Tokens};
 pub use transfers::{
     NewTransfer, TransferFilter, TransferNotification, TransferReport, TransferStatus, Transfers,

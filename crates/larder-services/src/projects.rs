@@ -271,6 +271,7 @@ impl Projects {
             if before.number == ProjectNumber::HOME {
                 return Err(Error::denied("`home` cannot be deleted"));
             }
+            check_not_shown(&before)?;
             let purge_at = self.records.expiry_after(RESTORE_WINDOW_NS);
             let mut changes = RecordChanges::default();
             let event = caller.audit_event("project-deleted", &before.id);
@@ -296,6 +297,7 @@ impl Projects {
             if before.purge_at.is_none() {
                 return self.records.wait_durable().map(|()| number);
             }
+            check_not_shown(&before)?;
             self.drives.check_hosting_limits_on_restore(number)?;
             let mut changes = RecordChanges::default();
             let event = caller.audit_event("project-restored", &before.id);
@@ -386,7 +388,7 @@ impl Projects {
 
     /// Returns the used and available space of the caller's user. For a user with a quota, this covers the
     /// projects that count against it. For users without a quota, and guests with a quota of 0, it covers all
-    /// of the user's projects.
+    /// of the user's projects, except folders that are shown in place.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog and disk errors.
@@ -400,7 +402,7 @@ impl Projects {
             remaining_bytes = quota_bytes.saturating_sub(used_bytes);
         } else {
             let projects = self.access.visible_projects(caller)?;
-            for project in projects.iter() {
+            for project in projects.iter().filter(|project| !project.is_in_place) {
                 // Skip unreadable projects, so that they do not lock the user out of the others.
                 let usage = self.drives.open(project.number).and_then(|drive| drive.quota().usage());
                 let Ok(usage) = usage else { continue };
@@ -412,6 +414,15 @@ impl Projects {
         }
         Ok(QuotaSpace { used_bytes, available_bytes: remaining_bytes.min(self.home.quota().free_bytes()?) })
     }
+}
+
+/// Checks that users may delete or restore a project, which the next start would otherwise reverse.
+fn check_not_shown(project: &ProjectRecord) -> Result<()> {
+    if project.shown_folder.is_none() {
+        return Ok(());
+    }
+    Err(Error::denied("this project shows a folder on the server")
+        .with_hint("change the server's `show` setting, and restart it"))
 }
 
 /// Validates a project name.

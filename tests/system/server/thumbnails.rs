@@ -6,7 +6,7 @@ use crate::support::{eventually, missing_requirement, process, skip};
 use std::process::Command;
 
 /// A 1×1 white image. Source: GIF89a.
-const GIF: &[u8] = b"GIF89a\x01\0\x01\0\x80\0\0\xff\xff\xff\0\0\0,\0\0\0\0\x01\0\x01\0\0\x02\x02D\x01\0;";
+pub const GIF: &[u8] = b"GIF89a\x01\0\x01\0\x80\0\0\xff\xff\xff\0\0\0,\0\0\0\0\x01\0\x01\0\0\x02\x02D\x01\0;";
 /// A PDF with one blank page. Readers find its objects without a cross-reference table. Source: ISO 32000-1
 /// § 7.5.
 const PDF: &str = "%PDF-1.4\n1 0 obj <</Type/Catalog/Pages 2 0 R>> endobj\n\

@@ -83,6 +83,9 @@ pub struct StatusResponse {
     /// The local folder that a mirror publishes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub published: Option<PublishStatus>,
+    /// The folders that a server shows in place, by path.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub shown: BTreeMap<PathBuf, PublishStatus>,
     /// A mirror's peers, and where its chunks came from.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peers: Option<PeersStatus>,
@@ -293,6 +296,7 @@ impl RequestHandler {
             unsent: self.unsent()?,
             write_error: self.opened().remote_session().and_then(RemoteSession::id_grant_error),
             published: self.opened().remote_session().and_then(RemoteSession::published),
+            shown: self.opened().shown_folders.status(),
             peers: self.opened().remote_session().and_then(RemoteSession::peers),
             not_stored: self.not_stored(),
             missing_segments: self.opened().store.missing_segments(),

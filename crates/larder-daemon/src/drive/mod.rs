@@ -3,6 +3,7 @@
 //! - `open_drive` assembles the drive from its components.
 //! - `mounts` serves the drive at its mount points, and `mount_table` lists the mounts on this machine.
 //! - `projects_folder` manages the folder in which all of a server's projects are mounted.
+//! - `shown_folders` runs the publishers of the folders that a server shows in place.
 //! - `backup_sender` runs the thread that keeps the backup up to date.
 //! - `instance_lock` marks a data directory as belonging to a server in a cluster, and records that server's
 //!   state.
@@ -14,3 +15,4 @@ pub mod mount_table;
 pub mod mounts;
 pub mod open_drive;
 pub mod projects_folder;
+pub mod shown_folders;

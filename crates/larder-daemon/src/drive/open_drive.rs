@@ -15,6 +15,7 @@ use crate::drive::backup_sender::BackupSender;
 use crate::drive::instance_lock;
 use crate::drive::lease::PrimaryStore;
 use crate::drive::mounts::parse_options;
+use crate::drive::shown_folders::ShownFolders;
 use crate::remote::project_url::ProjectUrl;
 use crate::remote::session::{MirrorDeps, MirrorSettings, RemoteSession};
 use crate::space::SpaceMeter;
@@ -51,6 +52,8 @@ pub struct OpenDrive {
     /// Garbage collection, scrub, rebuild and statistics.
     pub maintenance: Maintenance,
     pub(crate) settings: StoreSettings,
+    /// The folders that a server shows in place.
+    pub(crate) shown_folders: ShownFolders,
     /// The server's user and project services, opened on first use.
     services: Mutex<Option<Arc<Services>>>,
     /// Keeps a mirror in sync. `None` if the drive is not a mirror.
@@ -174,6 +177,7 @@ impl OpenDrive {
             backup_sender,
             is_backup_stopped,
             space_meter: SpaceMeter::default(),
+            shown_folders: ShownFolders::default(),
         })
     }
 
@@ -478,6 +482,7 @@ impl OpenDrive {
     pub fn close(&self) -> Result<()> {
         self.cancel_waits();
         self.space_meter.stop();
+        self.shown_folders.stop();
         self.store_deferred_records();
         let backup_sender = self.backup_sender.lock().take();
         // Skip the final backup in a cluster: the next primary reads the rest from the WAL tail, and must not

@@ -110,6 +110,7 @@ fn base_project(project: larder_services::ProjectRecord, name: String, role: Opt
         member_peers: project.member_peers,
         members: project.members,
         private,
+        in_place: project.shown_folder.is_some(),
         purged_at: project.purge_at.map(time::rfc3339),
         version: None,
     }

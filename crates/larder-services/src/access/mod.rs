@@ -104,6 +104,8 @@ pub(crate) struct ResolvedProject {
     pub(crate) is_payer: bool,
     /// True if the project was deleted and can still be restored.
     pub(crate) is_deleted: bool,
+    /// True if the project shows a folder in place.
+    pub(crate) is_in_place: bool,
 }
 
 /// A project that has been opened for a caller.
@@ -115,7 +117,8 @@ pub struct ProjectHandle {
     pub id: String,
     /// The project name as the caller sees it.
     pub name: Name,
-    /// The effective role: the user's role, or [`Role::Viewer`] for a read-only token or a view of the past.
+    /// The effective role: the user's role, or [`Role::Viewer`] for a read-only token, a view of the past,
+    /// or a folder that is shown in place.
     pub role: Role,
     /// Which usage figures the caller sees. Credentials that are restricted to one project must not reveal
     /// the usage of the payer's other projects.
@@ -244,6 +247,9 @@ impl Access {
             // Devices recognize read-only access by this kind, and then mount read-only.
             return Err(Error::denied("the past is read-only").with_code(ErrorCode::ReadOnly));
         }
+        if resolved.is_in_place && action == ProjectAction::Write {
+            return Err(in_place_error());
+        }
         Ok((resolved, time))
     }
 
@@ -315,14 +321,23 @@ impl Access {
     ) -> Result<bool> {
         // A deleted project gives its members no role.
         let active = self.own_projects(&caller.user)?.active;
-        let role = active.iter().find(|own| own.number == project).map(|own| own.role);
-        Ok(authorize(caller, project, role, action).is_ok())
+        let own = active.iter().find(|own| own.number == project);
+        if action == ProjectAction::Write && own.is_some_and(|own| own.is_in_place) {
+            return Ok(false);
+        }
+        Ok(authorize(caller, project, own.map(|own| own.role), action).is_ok())
     }
 }
 
+/// Returns the error for an attempt to change a folder that is shown in place.
+fn in_place_error() -> Error {
+    Error::denied("this project shows a folder on the server, and is read-only")
+        .with_code(ErrorCode::ReadOnly)
+}
+
 fn project_handle(caller: &Caller, resolved: ResolvedProject, drive: Arc<Drive>) -> ProjectHandle {
-    let ResolvedProject { number, id, name, role, is_payer, .. } = resolved;
-    let role = role.filter(|_| caller.scopes > Scopes::Read).unwrap_or(Role::Viewer);
+    let ResolvedProject { number, id, name, role, is_payer, is_in_place, .. } = resolved;
+    let role = role.filter(|_| caller.scopes > Scopes::Read && !is_in_place).unwrap_or(Role::Viewer);
     let sees_other_projects = caller.only_project.is_none() && (caller.is_admin() || is_payer);
     let usage_audience = if sees_other_projects { Audience::Payer } else { Audience::Member };
     ProjectHandle { number, id, name, role, usage_audience, drive }

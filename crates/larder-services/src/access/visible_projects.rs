@@ -39,6 +39,8 @@ pub struct VisibleProject {
     pub role: Role,
     /// True if the project's files count against the member's quota.
     pub is_payer: bool,
+    /// True if the project shows a folder in place, so that no member can change its files.
+    pub is_in_place: bool,
 }
 
 /// The projects that a user is a member of, sorted by name.
@@ -153,15 +155,31 @@ impl Access {
         let is_named =
             |visible: &VisibleProject| visible.id == project || visible.name.as_bytes() == project.as_bytes();
         if let Some((visible, is_deleted)) = own.all().find(|(visible, _)| is_named(visible)) {
-            let VisibleProject { number, id, name, role, is_payer } = visible.clone();
-            return Ok(ResolvedProject { number, id, name, role: Some(role), is_payer, is_deleted });
+            let VisibleProject { number, id, name, role, is_payer, is_in_place } = visible.clone();
+            return Ok(ResolvedProject {
+                number,
+                id,
+                name,
+                role: Some(role),
+                is_payer,
+                is_deleted,
+                is_in_place,
+            });
         }
         // Only admins can find projects of which they are not members.
         let found = if caller.is_admin() { self.project_by_id(project)? } else { None };
-        let ProjectRecord { number, id, name, purge_at, .. } =
+        let ProjectRecord { number, id, name, purge_at, shown_folder, .. } =
             found.filter(|stored| !stored.record.is_hidden()).ok_or_else(unknown_project)?.record;
         let is_deleted = purge_at.is_some();
-        Ok(ResolvedProject { number, id, name: Name::new(name)?, role: None, is_payer: false, is_deleted })
+        Ok(ResolvedProject {
+            number,
+            id,
+            name: Name::new(name)?,
+            role: None,
+            is_payer: false,
+            is_deleted,
+            is_in_place: shown_folder.is_some(),
+        })
     }
 
     /// Returns the projects of `user`.
@@ -208,6 +226,7 @@ impl Access {
                 name: Name::new(member.label)?,
                 role: member.role,
                 is_payer: project.payer.as_deref() == Some(user),
+                is_in_place: project.shown_folder.is_some(),
             });
         }
         active.sort_by(|a, b| a.name.cmp(&b.name));

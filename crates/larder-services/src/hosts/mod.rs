@@ -21,7 +21,7 @@ use crate::{Caller, ServicesDeps, TokenKind};
 use cache_fetcher::CacheFetcher;
 use larder_core::{Error, Node, ProjectNumber, Result, Timestamp};
 use larder_device_proto::{ChunkCall, ChunkReply, SendingPause, WireHostState};
-use larder_drive::{Clock, Drive};
+use larder_drive::{ChunkSource, Clock, Drive};
 use larder_store::ProjectStore;
 use larder_store::catalog::HostedContent;
 use link::Link;
@@ -145,6 +145,8 @@ pub struct HostDevices {
     /// The devices from which open transfers get their files.
     sources: SourceIndex,
     caches: Caches,
+    /// The folders that the server shows in place, which take the role of their projects' host devices.
+    shown_folders: Mutex<HashMap<ProjectNumber, Arc<dyn ChunkSource>>>,
 }
 
 impl HostDevices {
@@ -157,6 +159,7 @@ impl HostDevices {
             disconnected_at: Mutex::default(),
             sources: SourceIndex::default(),
             caches: Caches::new(records.clone()),
+            shown_folders: Mutex::default(),
         })
     }
 
@@ -198,6 +201,11 @@ impl HostDevices {
             return Err(too_many_links());
         }
         Ok((HostConnection { hosts: self.clone(), project, device, link, cache: Some(cache) }, calls))
+    }
+
+    /// Makes a project read its content from `folder`, which the server shows in place.
+    pub fn attach_folder(&self, project: ProjectNumber, folder: Arc<dyn ChunkSource>) {
+        self.shown_folders.lock().insert(project, folder);
     }
 
     /// Returns the connected devices that share their caches.

@@ -53,6 +53,11 @@ impl HostChunkSource {
         HostedContent::read_for_file(&*self.catalog, file)
     }
 
+    /// Returns the folder that the project shows in place, if the server is serving one.
+    fn shown_folder(&self) -> Option<Arc<dyn ChunkSource>> {
+        self.devices.upgrade()?.shown_folders.lock().get(&self.project).cloned()
+    }
+
     /// Returns the connections to devices that are currently serving chunks.
     fn connections<'a>(&self, hosted: &'a HostedContent) -> Vec<HostLink<'a>> {
         let Some(devices) = self.devices.upgrade() else { return Vec::new() };
@@ -78,6 +83,10 @@ impl HostChunkSource {
 
     /// Returns the error for content whose host devices are all offline or paused.
     fn offline_error(&self, hosted: &HostedContent) -> Error {
+        if hosted.hosts.is_empty() {
+            let message = "the content is in a folder that is shown in place, which needs a running server";
+            return Error::unavailable(message).hosted_elsewhere();
+        }
         let devices = self.devices.upgrade();
         let hosts =
             devices.and_then(|devices| devices.host_infos(self.project, hosted).ok()).unwrap_or_default();
@@ -97,6 +106,9 @@ impl HostChunkSource {
     ) -> Result<()> {
         if self.is_shut_down.load(Ordering::Relaxed) {
             return Err(Error::unavailable("the server is shutting down"));
+        }
+        if let Some(folder) = self.shown_folder() {
+            return folder.chunks(file, ids, cancel, on_chunk);
         }
         let Some(hosted) = self.hosted(file)? else {
             return (0..ids.len()).try_for_each(|index| on_chunk(index, None));
@@ -187,6 +199,10 @@ impl ChunkSource for HostChunkSource {
         true
     }
 
+    fn is_in_place(&self) -> bool {
+        self.shown_folder().is_some()
+    }
+
     fn may_have(&self, file: NodeId) -> bool {
         // On any error except `NotFound`, return true, so that the fetch itself reports the error.
         self.hosted(file).map_or_else(|error| error.kind() != ErrorKind::NotFound, |hosted| hosted.is_some())
@@ -204,6 +220,9 @@ impl ChunkSource for HostChunkSource {
     }
 
     fn rejection(&self, file: NodeId) -> Option<Error> {
+        if let Some(folder) = self.shown_folder() {
+            return folder.rejection(file);
+        }
         let hosted = self.hosted(file).ok()??;
         self.connections(&hosted).is_empty().then(|| self.offline_error(&hosted))
     }

@@ -48,6 +48,9 @@ pub struct ProjectRecord {
     /// The folder that is being turned into this project. The project is hidden until that is finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) split_from: Option<SplitSource>,
+    /// The path of the folder on the server that this project shows in place. Such a project is read-only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shown_folder: Option<String>,
     /// Fields that this release does not know.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
@@ -119,6 +122,7 @@ impl ProjectRecord {
             is_purged: false,
             created_for: None,
             split_from: None,
+            shown_folder: None,
             unknown_fields: UnknownFields::new(),
         }
     }

@@ -94,6 +94,9 @@ impl ShareLinks {
         let handle = self.access.open_project(caller, project, ProjectAction::Share)?;
         let node = handle.drive.resolve(path)?;
         check_kind(node.kind, kind, path)?;
+        if kind.allows_upload() || is_parcel {
+            self.access.check(caller, project, ProjectAction::Write)?;
+        }
         if is_parcel {
             parcels::check_parcel_file(&node, *downloads, self.clock.now())?;
         }

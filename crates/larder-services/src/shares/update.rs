@@ -1,6 +1,7 @@
 //! Updates what a share link allows. Its secret and target do not change.
 
 use super::{ShareLinks, check_kind, incoming, share_event};
+use crate::access::ProjectAction;
 use crate::callers::Caller;
 use crate::records::{Precondition, RecordChanges, ShareLink};
 use crate::{passwords, retry};
@@ -26,6 +27,9 @@ impl ShareLinks {
         retry(|| {
             let current = self.find_editable(caller, project, id)?;
             let kind = kind.unwrap_or(current.record.kind);
+            if kind.allows_upload() {
+                self.access.check(caller, project, ProjectAction::Write)?;
+            }
             if kind != current.record.kind {
                 let drive = self.drives.open(current.record.project)?;
                 let node = drive.node(current.record.current_node(drive.catalog())?)?;

@@ -62,8 +62,11 @@ impl Uploads {
             return start(project);
         }
         let mut rejection = Error::denied("this user cannot write to any project");
-        for visible in
-            self.access.visible_projects(caller)?.iter().filter(|visible| visible.role != Role::Viewer)
+        for visible in self
+            .access
+            .visible_projects(caller)?
+            .iter()
+            .filter(|visible| visible.role != Role::Viewer && !visible.is_in_place)
         {
             match start(&visible.id) {
                 Err(error) if error.kind() == ErrorKind::QuotaExceeded => rejection = error,

@@ -73,6 +73,14 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
         let is_sent = status.unsent.as_ref().is_none_or(|unsent| unsent.changes == 0);
         fields.add("Published", format_publication(published, is_sent));
     }
+    for (dir, shown) in &status.shown {
+        let prefix = format!("{}: ", dir.display());
+        // An I/O error already starts with the path.
+        fields.add(
+            "Folder",
+            format!("{prefix}{}", format_publication(shown, true).trim_start_matches(&prefix)),
+        );
+    }
     if let Some(unsent) = &status.unsent {
         if unsent.changes == 0 && status.not_stored.is_none() {
             fields.add("Changes", "all sent");

@@ -33,6 +33,9 @@ const READ_DEADLINE: Duration = Duration::from_secs(30);
 const REMAINDER_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Assumed chunk length in bytes (the average chunk size).
 const ASSUMED_CHUNK_BYTES: u32 = chunker::AVG_BYTES as u32;
+/// Number of chunks to read ahead in a folder that is shown in place, about 2 MiB. A local disk outruns most
+/// clients, so a longer read-ahead would overflow the prefetch buffer and be read twice.
+const IN_PLACE_READ_AHEAD_CHUNKS: usize = 8;
 
 /// Requests a chunk from the caches of the project's devices. May block for a few seconds.
 pub type ChunkFinder = Box<dyn Fn(&ChunkId) -> Option<Bytes> + Send + Sync>;
@@ -242,6 +245,8 @@ impl HostedContents {
             ids.iter().filter(|id| seen.insert(**id)).map(|id| (*id, ASSUMED_CHUNK_BYTES)).collect()
         };
         let chunks = deduplicate(&missing);
+        let limit = if self.is_in_place() { IN_PLACE_READ_AHEAD_CHUNKS } else { usize::MAX };
+        let upcoming = &upcoming[..upcoming.len().min(limit)];
         // The request filters out chunks that are already local.
         let wanted = MissingChunks { upcoming: deduplicate(upcoming), ..MissingChunks::new(file, chunks) };
         fetcher.request(wanted, Box::new(move |bodies| on_done(bodies.map(drop))));

@@ -1,0 +1,112 @@
+//! The existing folders that a server shows in place, each as a read-only project.
+
+use super::mount_table;
+use crate::actor;
+use crate::config::server::ServerSettings;
+use crate::config::{StoreSettings, paths};
+use larder_core::{Error, Result};
+use larder_drive::Actor;
+use larder_server::tls::CertificateSource;
+use larder_services::{Services, ShownProject};
+use larder_sync::{Publication, PublishStatus};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+/// The running publishers, by the path of their folder.
+#[derive(Default)]
+pub struct ShownFolders(Mutex<BTreeMap<PathBuf, Publication>>);
+
+impl ShownFolders {
+    /// Starts scanning the folders of the `show` setting in the background, and deletes the projects of folders
+    /// that are no longer in it. Returns a line for the user about each folder. A failure does not keep the
+    /// server from starting, because it may be due to a full disk.
+    pub fn start(&self, services: &Services, store: &StoreSettings, server: &ServerSettings) -> Vec<String> {
+        let mut lines = Vec::new();
+        match services.hide_other_folders(&server.show) {
+            Ok(hidden) => {
+                let hint = "pass --show again within 30 days to keep its members and links";
+                lines
+                    .extend(hidden.iter().map(|dir| format!("{} is no longer shown: {hint}", dir.display())));
+            }
+            Err(error) => tracing::error!(%error, "cannot remove the folders that are no longer shown"),
+        }
+        for dir in &server.show {
+            let state = match self.show(services, dir, excluded_paths(dir, store, server)) {
+                Ok(name) if dir.is_dir() => format!("is the project `{name}` (read-only, not backed up)"),
+                Ok(name) => format!("is missing, and will be the project `{name}` once it is there"),
+                Err(error) => format!("cannot be shown: {error}"),
+            };
+            lines.push(format!("{} {state}", dir.display()));
+        }
+        lines
+    }
+
+    /// Starts the publisher of a folder, and returns the name of its project.
+    fn show(&self, services: &Services, dir: &Path, excluded: Vec<PathBuf>) -> Result<String> {
+        let ShownProject { number, name, drive } = services.show_folder(dir)?;
+        // Do not report deletions as losses, because the notification would suggest an undo that cannot work.
+        let actor = Actor { is_restoring: true, ..actor::server() };
+        let publication = Publication::start_in_place(drive, actor, dir.to_owned(), excluded, |source| {
+            services.hosts().attach_folder(number, source);
+        })?;
+        self.0.lock().insert(dir.to_owned(), publication);
+        Ok(name)
+    }
+
+    /// Returns the state of each folder.
+    pub fn status(&self) -> BTreeMap<PathBuf, PublishStatus> {
+        self.0.lock().iter().map(|(dir, publication)| (dir.clone(), publication.status())).collect()
+    }
+
+    /// Stops the publishers, and waits for their threads.
+    pub fn stop(&self) {
+        let publications = std::mem::take(&mut *self.0.lock());
+        publications.values().for_each(Publication::stop);
+    }
+}
+
+/// Checks that none of `dirs` is inside the data directory, the backup, a Larder mount, or `mount_point`,
+/// where the drive is about to be mounted.
+///
+/// # Errors
+/// `Invalid`.
+pub fn check(dirs: &[PathBuf], store: &StoreSettings, mount_point: Option<PathBuf>) -> Result<()> {
+    for dir in dirs {
+        let mounts = mount_table::all()?.into_iter().map(|mount| mount.dir);
+        let mut own =
+            own_folders(store).into_iter().chain(mount_point.as_deref().map(resolved)).chain(mounts);
+        if let Some(folder) = own.find(|folder| resolved(dir).starts_with(folder)) {
+            let message = format!("cannot show {}: Larder itself uses {}", dir.display(), folder.display());
+            return Err(Error::invalid(message));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the paths in `dir` that members must not see, relative to `dir`.
+fn excluded_paths(dir: &Path, store: &StoreSettings, server: &ServerSettings) -> Vec<PathBuf> {
+    let dir = resolved(dir);
+    let mut private = own_folders(store);
+    private.extend(store.encryption_key.as_deref().map(resolved));
+    if let Some(CertificateSource::Files(files)) = &server.certificate {
+        private.push(resolved(&files.key));
+    }
+    let mut excluded = paths::private_folders(&dir, None);
+    excluded.extend(private.iter().filter_map(|path| path.strip_prefix(&dir).ok()).map(Path::to_path_buf));
+    excluded.push("lost+found".into());
+    excluded
+}
+
+/// Returns the folders that the server writes to. If they were shown, each scan would cause another change.
+fn own_folders(store: &StoreSettings) -> Vec<PathBuf> {
+    let mut folders = vec![resolved(&store.data)];
+    // The URL of a bucket is harmless here, because it is not an absolute path.
+    folders.extend(store.backup.as_ref().map(|backup| resolved(Path::new(&backup.record.url))));
+    folders
+}
+
+/// Resolves the symlinks in `path`, if it exists.
+fn resolved(path: &Path) -> PathBuf {
+    path.canonicalize().unwrap_or_else(|_| path.to_owned())
+}

@@ -1,0 +1,256 @@
+//! Tests folders that a server shows in place with `--show`.
+
+use crate::support::http::Client;
+use crate::support::server::{Server, TestEnv};
+use crate::support::world::snapshot_tree;
+use crate::support::{eventually, missing_requirement, process, skip};
+use larder_testkit::{Random, photos};
+use serde_json::{Value, json};
+use std::fs;
+use std::os::unix::fs::{MetadataExt, lchown, symlink};
+use std::path::Path;
+
+const TIMEOUT_S: u64 = 120;
+const JSON: (&str, &str) = ("Content-Type", "application/json");
+const SHARES: &str = "/api/projects/photos/shares";
+const NOTES: &str = "/dav/photos/2019/notes";
+
+/// Returns an environment whose server shows the folder `photos`, which contains [`NOTES`].
+fn with_folder() -> TestEnv {
+    let env = TestEnv::new();
+    write(&env, "2019/notes", b"to do");
+    showing(env)
+}
+
+fn showing(env: TestEnv) -> TestEnv {
+    let setting = format!("show = {}", json!([env.path("photos")]));
+    env.with_config(&setting)
+}
+
+fn write(env: &TestEnv, name: &str, content: &[u8]) {
+    let path = env.path("photos").join(name);
+    fs::create_dir_all(path.parent().expect("there is a parent")).expect("the folder is created");
+    fs::write(path, content).expect("the file is written");
+}
+
+/// Returns what `larder status` says about the folder.
+fn state(env: &TestEnv) -> Value {
+    let status = env.json(&["status"], TIMEOUT_S);
+    status["shown"].as_object().and_then(|all| all.values().next()).expect("a folder is shown").clone()
+}
+
+fn start_and_scan(env: &TestEnv) -> Server {
+    let server = env.start();
+    assert!(eventually(|| state(env)["complete"] == true), "{}", state(env));
+    server
+}
+
+fn status(server: &Server, method: &str, path: &str) -> u16 {
+    server.client().send(method, path, &[], b"").expect("the server responds").status
+}
+
+fn get(server: &Server, path: &str) -> Vec<u8> {
+    server.client().send("GET", path, &[], b"").expect("the server responds").body
+}
+
+#[test]
+fn files_are_served_without_being_stored_or_changed() {
+    let env = with_folder();
+    let video = Random::seeded().bytes(32 << 20);
+    write(&env, "video", &video);
+    write(&env, "new.jpg", &photos::jpeg("2021:01:01 12:00:00", "+00:00"));
+    write(&env, "old.jpg", &photos::jpeg("2019:01:01 12:00:00", "+00:00"));
+    write(&env, "dot.gif", super::thumbnails::GIF);
+    let on_disk = || snapshot_tree(&env.path("photos"), |found| found.ctime_nsec().to_string());
+    let before = on_disk();
+    let server = start_and_scan(&env);
+    let mut client = server.client();
+
+    assert!(get(&server, "/dav/photos/video") == video);
+    assert_eq!(status(&server, "GET", "/dav/photos/dot.gif?thumb=256"), 200);
+    let mut names = |path: &str| -> Vec<Value> {
+        let page = client.ok("GET", path, &[], b"").json();
+        page["items"].as_array().expect("there is a list").iter().map(|item| item["name"].clone()).collect()
+    };
+    assert_eq!(names("/api/search?q=notes"), ["notes"]);
+    assert_eq!(names("/api/photos"), ["dot.gif", "new.jpg", "old.jpg"]);
+    let segments = fs::read_dir(env.data_dir().join("segments")).expect("the folder is listed").flatten();
+    let data = segments.flat_map(|entry| fs::read(entry.path()).expect("the segment is read"));
+    assert!(data.filter(|byte| *byte != 0).count() < 1 << 20, "the video is not in the log");
+
+    env.run(&["admin", "gc"], TIMEOUT_S).ok();
+    env.run(&["admin", "scrub"], TIMEOUT_S).ok();
+    client.ok("COPY", "/dav/photos/video", &[("Destination", "/dav/home/video")], b"");
+    assert!(on_disk() == before);
+    fs::remove_file(env.path("photos/video")).expect("the file is removed");
+    assert!(get(&server, "/dav/home/video") == video, "a copy in another project is stored");
+}
+
+#[test]
+fn even_owners_cannot_write() {
+    let env = with_folder();
+    let server = start_and_scan(&env);
+    let mut client = server.client();
+    client.ok("PUT", "/dav/home/own", &[], b"own");
+    let link = client.ok("POST", SHARES, &[JSON], br#"{"path":"2019"}"#).json();
+    let link = format!("{SHARES}/{}", link["id"].as_str().expect("there is an ID"));
+    for (method, path, header, body) in [
+        ("PUT", NOTES, JSON, "{}"),
+        ("DELETE", NOTES, JSON, ""),
+        ("MKCOL", "/dav/photos/new", JSON, ""),
+        ("MOVE", NOTES, ("Destination", "/dav/home/notes"), ""),
+        ("COPY", "/dav/home/own", ("Destination", "/dav/photos/own"), ""),
+        ("PUT", "/remote.php/dav/files/admin/photos/new", JSON, "{}"),
+        ("PUT", "/api/projects/photos/locks/2019/notes", JSON, "{}"),
+        ("POST", "/api/projects/photos/files/update", JSON, "{}"),
+        ("DELETE", "/api/projects/photos", JSON, ""),
+    ] {
+        let response = client.send(method, path, &[header], body.as_bytes()).expect("the server responds");
+        assert_eq!(response.status, 403, "{method} {path}: {}", response.text());
+    }
+    for (method, path, body) in
+        [("POST", SHARES, r#"{"path":"2019","kind":"upload"}"#), ("PATCH", &link, r#"{"kind":"upload"}"#)]
+    {
+        let response = client.send(method, path, &[JSON], body.as_bytes()).expect("the server responds");
+        assert_eq!(
+            (response.status, &response.json()["code"]),
+            (409, &json!("read-only")),
+            "{method} {path}"
+        );
+    }
+
+    if let Some(reason) = missing_requirement(true, &[]) {
+        return skip(&reason);
+    }
+    let device = TestEnv::new().with_mount(TIMEOUT_S);
+    device.log_in(server.address());
+    let _mount = device.mount_project(&format!("http://{}/photos", server.address())).expect("it mounts");
+    let notes = device.mount_point().join("2019/notes");
+    assert_eq!(fs::read(&notes).expect("the file is read"), b"to do");
+    assert!(fs::write(&notes, "changed").is_err() && fs::remove_file(&notes).is_err());
+}
+
+#[test]
+fn changes_appear_and_a_restart_reads_only_what_changed() {
+    let env = with_folder();
+    let server = start_and_scan(&env);
+    write(&env, "2019/notes", b"done");
+    assert!(eventually(|| get(&server, NOTES) == b"done"));
+    fs::rename(env.path("photos/2019"), env.path("photos/2020")).expect("the folder is renamed");
+    assert!(eventually(|| get(&server, "/dav/photos/2020/notes") == b"done"));
+    assert!(eventually(|| status(&server, "GET", NOTES) == 404));
+    server.kill();
+
+    write(&env, "later", b"123");
+    let server = start_and_scan(&env);
+    assert_eq!(state(&env)["read_bytes"], 3);
+    assert_eq!(get(&server, "/dav/photos/2020/notes"), b"done");
+}
+
+#[test]
+fn a_missing_disk_deletes_nothing() {
+    let env = with_folder();
+    assert!(start_and_scan(&env).stop().success());
+    fs::rename(env.path("photos"), env.path("disk")).expect("the folder is renamed");
+    let server = env.start();
+    assert!(eventually(|| state(&env)["error"].is_string()));
+    assert_eq!(status(&server, "GET", NOTES), 503);
+
+    write(&env, "stray", b"in the mount point");
+    assert!(eventually(|| state(&env)["error"].to_string().contains("1 of 1 files are missing")));
+    assert_eq!(status(&server, "GET", NOTES), 503);
+
+    fs::remove_dir_all(env.path("photos")).expect("the folder is removed");
+    fs::rename(env.path("disk"), env.path("photos")).expect("the folder is renamed");
+    assert!(eventually(|| state(&env)["complete"] == true));
+    assert_eq!((get(&server, NOTES), &state(&env)["read_bytes"]), (b"to do".to_vec(), &json!(0)));
+    write(&env, "2019/notes", b"done");
+    assert!(eventually(|| get(&server, NOTES) == b"done"));
+}
+
+#[test]
+fn a_disk_can_be_mounted_and_unmounted_while_it_is_shown() {
+    if !crate::support::is_root() {
+        return skip("mounting needs root");
+    }
+    let env = showing(TestEnv::new());
+    let dir = env.path("photos").display().to_string();
+    fs::create_dir(&dir).expect("the folder is created");
+    let server = start_and_scan(&env);
+    process::ok("mount", &["-t", "tmpfs", "disk", &dir], TIMEOUT_S);
+    write(&env, "2019/notes", b"to do");
+    // A file that was just read would still be served from memory.
+    write(&env, "unread", b"only on the disk");
+    let was_read = eventually(|| {
+        get(&server, NOTES) == b"to do" && status(&server, "HEAD", "/dav/photos/unread") == 200
+    });
+    // A scan keeps the disk busy for a moment.
+    let mut unmount = std::process::Command::new("umount");
+    unmount.arg(&dir);
+    assert!(eventually(|| process::run(&mut unmount, TIMEOUT_S).code() == 0) && was_read);
+    assert!(eventually(|| state(&env)["error"].is_string()));
+    assert_eq!(status(&server, "GET", "/dav/photos/unread"), 503);
+}
+
+#[test]
+fn symlinks_expose_nothing_outside_the_folder() {
+    let env = with_folder();
+    fs::create_dir_all(env.path("outside/2019")).expect("the folder is created");
+    fs::write(env.path("outside/2019/notes"), "secret").expect("the file is written");
+    symlink("../outside/2019", env.path("photos/folder")).expect("the link is created");
+    symlink(env.path("outside/2019/notes"), env.path("photos/file")).expect("the link is created");
+    let server = start_and_scan(&env);
+    for path in ["/dav/photos/folder/notes", "/dav/photos/file", "/api/projects/photos/files/file"] {
+        assert_ne!(get(&server, path), b"secret", "{path}");
+    }
+    assert_eq!(state(&env)["read_bytes"], 5);
+
+    symlink("outside", env.path("link")).expect("the link is created");
+    if lchown(env.path("link"), Some(12_345), None).is_err() {
+        return skip("changing an owner needs root");
+    }
+    fs::rename(env.path("photos"), env.path("former")).expect("the folder is renamed");
+    fs::rename(env.path("link"), env.path("photos")).expect("the link is renamed");
+    server.kill();
+    let server = env.start();
+    assert!(eventually(|| state(&env)["error"].to_string().contains("another user's symlink")));
+    assert_eq!(status(&server, "GET", NOTES), 503);
+}
+
+#[test]
+fn the_data_directory_is_never_shown() {
+    let outer = TestEnv::new();
+    write(&outer, "notes", b"to do");
+    let setting = |dir: &Path| format!("show = {}", json!([dir]));
+    let env = TestEnv::in_folder(&outer.path("photos")).with_config(&setting(&outer.path("photos")));
+    let server = start_and_scan(&env);
+    let found = server.client().ok("GET", "/api/search?q=segments", &[], b"").json();
+    assert_eq!(found["items"], json!([]));
+    server.kill();
+    let inside = setting(&env.data_dir().join("segments"));
+    let env = env.with_config(&inside);
+    assert!(env.try_start().is_err() && env.log().contains("Larder itself uses"));
+}
+
+#[test]
+fn removing_the_setting_hides_the_project_until_it_is_set_again() {
+    let env = with_folder();
+    let server = start_and_scan(&env);
+    let link = server.client().ok("POST", SHARES, &[JSON], br#"{"path":"2019"}"#).json();
+    let link = format!("/s/{}/notes", link["token"].as_str().expect("there is a secret"));
+    let visit = |server: &Server| {
+        Client::anonymous(server.address()).send("GET", &link, &[], b"").expect("the server responds")
+    };
+    assert!(server.stop().success());
+
+    let env = env.with_config("");
+    let server = env.start();
+    assert_eq!((status(&server, "GET", NOTES), visit(&server).status), (404, 404));
+    env.run(&["admin", "gc"], TIMEOUT_S).ok();
+    assert!(server.stop().success());
+
+    let env = showing(env);
+    let server = start_and_scan(&env);
+    assert_eq!(visit(&server).body, b"to do");
+    assert_eq!(state(&env)["read_bytes"], 0);
+}
