@@ -1,33 +1,7 @@
-//! The key layout of the catalog.
+//! The keys of the catalog, and the encoding of their values. `docs/format/drive.md` specifies the layout.
 //!
-//! Numbers are big endian, so that byte order matches numeric order. Values are a format byte followed by
-//! postcard.
-//!
-//! | key | value |
-//! |---|---|
-//! | `n` id:8 | `Node` |
-//! | `d` parent:8 name | id:8 of the node |
-//! | `x` id:8 name | value of the extended attribute |
-//! | `v` id:8 version:8 | `OldVersion` |
-//! | `w` id:8 version:8 | `OldVersion` with interim content |
-//! | `t` parent:8 name 0 time:8 id:8 | `Deleted` |
-//! | `b` parent:8 name 0 time:8 id:8 | `Deleted` for one of several hard links; duplicated under the file's id |
-//! | `f` parent:8 name 0 time:8 id:8 | `FormerName` |
-//! | `a` parent:8 name 0 time:8 id:8 | `Arrival` |
-//! | `o` id:8 | marks the node as a draft; empty, or `n` for a folder that was linked before |
-//! | `r` table:1 key | raw record |
-//! | `i` operation:16 | time of the commit |
-//! | `m` | `Totals` |
-//! | `y` id:8 parent:8 name | empty; a name that the file had while it was hard-linked |
-//! | `g` table:1 key | versioned record |
-//! | `j` table:1 index:1 entry | empty; a secondary index entry of a versioned record |
-//! | `H` table:1 key | version and `ManifestRoot` of a record with content |
-//! | `V` | the last record version assigned |
-//! | `S` id:8 | the change token of a folder |
-//! | `F` | the change feed position up to which change tokens are current |
-//! | `A` time:8 | the `Author` of changes from this time on; sorted newest first |
-//! | `L` | `LastChange` |
-//! | `p`, `e`, `k`, `l`, `u`, `s` | reserved for a device's mirror: `larder-sync/src/outbox/keys.rs` |
+//! Numbers are big endian, so that byte order matches numeric order. The kinds `p`, `e`, `k`, `l`, `u` and `s`
+//! are reserved for a device's mirror: see `larder-sync/src/outbox/keys.rs`.
 
 use crate::catalog::record_keys::mirror;
 use crate::catalog::{RawTable, RecordTable};

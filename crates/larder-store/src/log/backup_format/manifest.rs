@@ -1,20 +1,6 @@
-//! The backup manifest, which lists what a backup contains, and the names of the backup's objects. All
-//! numbers in names have 8 hexadecimal digits.
+//! The backup manifest, which lists what a backup contains, and the names of the backup's objects.
 //!
-//! | name | content |
-//! |---|---|
-//! | `owner/<epoch>` | the epoch marker, which identifies the server that writes the backup |
-//! | `asked/<epoch>`, `taken/<epoch>` | used to decide which server gets the epoch |
-//! | `state/<epoch>/<number>` | an [`BackupEntry`]; numbers count up from 0 in each epoch |
-//! | `newest/<epoch>` | the number and a copy of a recent manifest, from which readers probe forward |
-//! | `last/<epoch>` | the [`EntryRange`] and [`EndMark`] of a recent entry, so that its loss is noticed |
-//! | `checked` | which data directory last checked all objects, and when |
-//! | `log/<epoch>/<segment>/<from>-<to>` | a segment part, containing this byte range |
-//! | `head/<epoch>/<segment>` | segment metadata: the segment without its large payloads |
-//! | `file/<epoch>/<number>` | an index file or another file from the data directory |
-//!
-//! Except for segment parts, each object is a version byte followed by a Zstandard frame that contains either
-//! a file or a postcard value.
+//! The order of fields and variants is part of the format, which `docs/format/backup.md` specifies.
 
 use super::encrypted::damaged_error;
 use crate::log::format::position::LogPosition;

@@ -1,10 +1,6 @@
 //! Encryption at rest: XChaCha20-Poly1305 with a key that is not stored in the data directory.
 //!
-//! | offset | bytes | what |
-//! |---|---|---|
-//! | 0 | 24 | nonce: keyed BLAKE3 of the plain bytes |
-//! | 24 | n | encrypted bytes |
-//! | 24 + n | 16 | tag |
+//! `docs/format/drive.md` specifies the layout.
 //!
 //! The payloads of CHUNK and META records and the values in the index are encrypted. The data directory still
 //! reveals the sizes of records, the ids of chunks (and so whether a known file is stored) and the index

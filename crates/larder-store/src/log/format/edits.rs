@@ -1,13 +1,6 @@
 //! The payload of a META record: index edits and change feed entries.
 //!
-//! | offset | bytes | field |
-//! |---|---|---|
-//! | 0 | 4 | number of edits |
-//! | | | for each edit: key length (2), value length (4; all ones deletes the key), key, value |
-//! | | rest | change feed entries as a postcard sequence; empty if there are none |
-//!
-//! Entries for a project other than `home` are prefixed with a 0 byte and the project number (4 bytes). This
-//! is unambiguous, because a sequence starts with its length, which is never 0.
+//! `docs/format/drive.md` specifies the layout.
 //!
 //! A batch is split into parts to keep records small. A value that is too large for the index gets a part to
 //! itself. The index then points to that record, so reading the value reads little else.

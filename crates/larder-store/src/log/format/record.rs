@@ -1,40 +1,4 @@
-//! The binary format of segment headers and record headers.
-//!
-//! All numbers are little endian. A segment begins with this header:
-//!
-//! | offset | bytes | field |
-//! |---|---|---|
-//! | 0 | 8 | `LRDSEGM1` |
-//! | 8 | 4 | segment number |
-//! | 12 | 16 | store id |
-//! | 28 | 4 | length of the previous segment when this one was created; 0 if unknown |
-//! | 32 | 28 | zeros |
-//! | 60 | 4 | CRC32C of bytes 0 to 59 |
-//!
-//! Records follow, each consisting of this header and a payload:
-//!
-//! | offset | bytes | field |
-//! |---|---|---|
-//! | 0 | 4 | `LRD1` |
-//! | 4 | 1 | kind: 1 CHUNK, 2 META, 3 COMMIT, 4 META of format 2, 5 META of format 3 |
-//! | 5 | 1 | flags: 1 compressed with zstd, 2 encrypted, 4 META of format 2 |
-//! | 6 | 2 | zeros |
-//! | 8 | 4 | length of the stored payload |
-//! | 12 | 4 | CHUNK, META: length of the decoded payload; COMMIT: number of META records in the batch |
-//! | 16 | 8 | position of the header: offset in the segment, then segment number |
-//! | 24 | 32 | CHUNK: id; otherwise zeros |
-//! | 56 | 4 | CHUNK, META: CRC32C of the stored payload; COMMIT: CRC32C of the CRCs of its META records |
-//! | 60 | 4 | CRC32C of bytes 0 to 59, seeded with the CRC32C of the store id |
-//!
-//! A header contains its own position, and its checksum depends on the store id. This prevents a stale disk
-//! block, or a segment stored as the content of a user's file, from being mistaken for a record.
-//!
-//! The last segment may end in zero padding, which later records overwrite. The padding is truncated before
-//! another segment is created and when the store is closed.
-//!
-//! A compressed META record has format 3. Older versions of Larder treat a META record in a newer format as
-//! damaged, and therefore delete nothing. Normally the superblock's version stops them from opening such a
-//! log, so this matters only if the superblock is missing.
+//! Encodes and decodes segment headers and record headers. `docs/format/drive.md` specifies the layout.
 
 use super::position::LogPosition;
 use super::superblock::Version;

@@ -1,31 +1,5 @@
 //! The superblock, which holds what startup needs to know before it reads the log and the index.
-//!
-//! | offset | bytes | field |
-//! |---|---|---|
-//! | 0 | 8 | `LRDSUPER` |
-//! | 8 | 4 | format version, 1 to 4 |
-//! | 12 | 4 | index state: 2 usable, 3 must be rebuilt |
-//! | 16 | 16 | store id |
-//! | 32 | 8 | generation: number of the newest checkpoint; above 0 once there are segments |
-//! | 40 | 8 | log position up to which the index is known to be complete |
-//! | 48 | 16 | id of the boot during which the superblock was written |
-//! | 64 | 4 | 1 if the segment list is up to date |
-//! | 68 | 28 | zeros |
-//! | 96 | 12 | chunker parameters: minimum, average and maximum chunk size |
-//! | 108 | 4 | 1 if the store was closed cleanly |
-//! | 112 | 8 | encryption key check value; zeros if unencrypted |
-//! | 120 | 4 | zeros |
-//! | 124 | 4 | CRC32C of bytes 0 to 123 |
-//!
-//! Format 2 adds keys for projects other than `home`, and other keys unknown to format 1. Garbage collection
-//! in a version of Larder that knows only format 1 would delete those projects' chunks.
-//!
-//! Format 3 adds compressed META records.
-//!
-//! Format 4 marks a store with a backup, whose segments may have holes. Older versions would treat the holes
-//! as damage.
-//!
-//! Versions that predate the segment list reset its flag to zero at every startup.
+//! `docs/format/drive.md` specifies the layout and the format versions.
 
 use super::position::LogPosition;
 use larder_core::chunker;

@@ -1,12 +1,7 @@
 //! The segment list, a file used to detect missing segments. The log alone cannot distinguish a lost segment
 //! from one that was compacted away.
 //!
-//! | offset | bytes | field |
-//! |---|---|---|
-//! | 0 | 8 | `LRDSLIST` |
-//! | 8 | 16 | store id |
-//! | 24 | 4 per segment | segment numbers in ascending order, little endian |
-//! | at the end | 4 | CRC32C of all preceding bytes, little endian |
+//! `docs/format/drive.md` specifies the layout.
 //!
 //! A segment is added after it is durable and removed before it is deleted, so every listed segment exists
 //! after a crash. The newest segments may not be listed yet.
