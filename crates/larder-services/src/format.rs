@@ -1,4 +1,4 @@
-//! Sets up the records of a new server, and rejects records in a format that is no longer supported.
+//! Sets up the records of a new server, and rejects records in a format that this version does not support.
 
 use crate::access::HOME;
 use crate::records::{Precondition, ProjectRecord, RecordChanges, Records, Versioned};
@@ -13,10 +13,15 @@ const CURRENT_FORMAT: u64 = 2;
 /// Creates the `home` project and records the format version, if not done already.
 ///
 /// # Errors
-/// `Unsupported` for records in format 1, which are left unchanged; catalog errors.
+/// `Unsupported` for records in format 1 or in a newer format, which are left unchanged; catalog errors.
 pub(crate) fn initialize(records: &Records) -> Result<()> {
     let format = records.guard(FORMAT_GUARD)?;
-    if format.record.count >= CURRENT_FORMAT {
+    // Newer records may restrict access in ways that this version would ignore.
+    if format.record.count > CURRENT_FORMAT {
+        let message = "this drive was written by a newer version of Larder";
+        return Err(Error::unsupported(message).with_hint("install that version"));
+    }
+    if format.record.count == CURRENT_FORMAT {
         return Ok(());
     }
     // Without this check, the server would find no accounts and create a new admin.

@@ -220,7 +220,7 @@ impl Services {
     /// then call [`Services::sweep`] periodically.
     ///
     /// # Errors
-    /// `Unsupported` for records in an old format; `Corrupt` for damaged data; store errors.
+    /// `Unsupported` for records in an unsupported format; `Corrupt` for damaged data; store errors.
     pub fn open(deps: ServicesDeps, settings: ServicesSettings) -> Result<Arc<Self>> {
         let store = deps.store.clone();
         let deps = SharedDeps::new(deps, &settings)?;

@@ -1,7 +1,8 @@
-//! Tests that records in the unsupported format 1 are rejected and left unchanged.
+//! Tests that records in an unsupported format are rejected and left unchanged.
 
 use crate::support::{Store, error_kind};
 use larder_core::ErrorKind;
+use larder_services::{GuardRecord, Precondition, RecordChanges};
 use larder_store::Op;
 use larder_store::catalog::RawTable;
 use larder_testkit::faulty::StoreCall;
@@ -20,6 +21,20 @@ fn the_old_format_is_rejected_without_a_commit() {
         store.faults.fail(StoreCall::Commit, 0, u64::MAX, ErrorKind::Unavailable);
         assert_eq!(error_kind(store.open()), ErrorKind::Unsupported);
     }
+}
+
+#[test]
+fn a_newer_format_is_rejected_without_a_commit() {
+    let store = Store::new();
+    let services = store.open().expect("a new store opens");
+    let format = services.records().guard("format").expect("the format is recorded");
+    let newer = GuardRecord { count: format.record.count + 1, ..format.record };
+    let mut changes = RecordChanges::default();
+    changes.put(&newer, Precondition::Version(format.version));
+    services.records().commit(changes).expect("the format is raised");
+    drop(services);
+    store.faults.fail(StoreCall::Commit, 0, u64::MAX, ErrorKind::Unavailable);
+    assert_eq!(error_kind(store.open()), ErrorKind::Unsupported);
 }
 
 #[test]
