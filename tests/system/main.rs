@@ -22,7 +22,7 @@ mod server {
     mod litmus;
     pub mod maintenance;
     pub mod nextcloud;
-    pub mod old_data;
+    mod old_data;
     mod packaging;
     mod requests;
     mod rest;

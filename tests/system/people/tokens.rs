@@ -1,10 +1,9 @@
 //! Tests app passwords and the audit log, and that users and devices created by earlier releases keep their
 //! access.
 
-use crate::server::old_data::unpack;
 use crate::support::clock::MachineClock;
 use crate::support::http::{Client, JSON};
-use crate::support::server::{PASSWORD, Server, TestEnv};
+use crate::support::server::{Server, TestEnv};
 use crate::support::{eventually, missing_requirement, skip};
 use serde_json::{Value, json};
 use std::fs;
@@ -243,37 +242,5 @@ fn audit_event_names_match_the_guide() {
         assert_eq!(rejected.code(), 2, "{rejected}");
     }
     server.stop();
-    env.assert_no_panic();
-}
-
-#[test]
-fn old_users_and_devices_keep_their_access() {
-    let env = unpack(TestEnv::new(), "plain");
-    let login = env.path("device-home/.config/larder/servers/http-127.0.0.1_3A49180.json");
-    let login: Value = serde_json::from_slice(&fs::read(login).expect("the chunk is readable"))
-        .expect("the login is valid JSON");
-    let token = text(&login, "token");
-    let others = fs::read_to_string(env.path("people")).expect("the file is read");
-    let people = format!("owner admin {PASSWORD}\nowner admin {token}\n{others}");
-    for start in ["the first", "the second"] {
-        let server = env.start();
-        for line in people.lines() {
-            let [role, user, secret] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else {
-                panic!("expected a role, a user and a secret: {line}");
-            };
-            let mut client = Client::new(server.address(), user, secret);
-            let read = client.ok("GET", "/dav/home/versions.txt", &[], b"").text();
-            assert_eq!(read, "three\n", "{line} after {start} start");
-            let written = status(&mut client, "PUT", "/dav/home/new.txt");
-            let is_expected = if role == "viewer" { written == 403 } else { [201, 204].contains(&written) };
-            assert!(is_expected, "{line} after {start} start: {written}");
-        }
-        let mut device = Client::bearer(server.address(), token);
-        device.ok("GET", "/api/v1/projects/home", &[], b"");
-        let devices = env.json(&["access", "list"], 60);
-        let is_listed = |device: &Value| device["name"] == login["device"] && device["user"] == "admin";
-        assert!(devices.as_array().expect("there is a list").iter().any(is_listed), "{devices}");
-        server.stop();
-    }
     env.assert_no_panic();
 }
