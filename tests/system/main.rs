@@ -24,6 +24,7 @@ mod server {
     pub mod nextcloud;
     mod old_data;
     mod packaging;
+    mod recipes;
     mod requests;
     mod rest;
     mod rooms;
