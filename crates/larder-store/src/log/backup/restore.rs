@@ -10,7 +10,7 @@ use crate::log::backup_format::manifest::{
     self, BackedUpFile, BackedUpIndex, BackedUpSegment, BackupEntry, BackupManifest,
 };
 use crate::log::backup_format::primaries::{self, EpochMarker, MAX_DELTAS};
-use crate::log::backup_format::{RemoteLog, TailStore, finish_salvage, in_parallel, row_name};
+use crate::log::backup_format::{RemoteLog, TailStore, finish_salvage, in_parallel_phase, row_name};
 use crate::log::codec::Codec;
 use crate::log::disk::{Disk, DiskFile};
 use crate::log::format::position::LogPosition;
@@ -297,7 +297,7 @@ fn download_with(remote: &RemoteLog, target: &BackupManifest, losses: &Losses) -
     remote.update(|local| local.manifest = target.clone())?;
     let first_replayed = if is_index_lost { 0 } else { index.complete_to.segment() };
     let replayed: Vec<_> = target.segments.range(first_replayed..).collect();
-    let outcome = in_parallel(&replayed, |(number, segment)| {
+    let outcome = in_parallel_phase("Restoring metadata", &replayed, |(number, segment)| {
         let file = disk.open(&segments::name(**number))?;
         if remote.is_meta_missing(**number, &file)
             && unless_lost(remote.write_meta(**number, &file))?.is_none()
@@ -379,7 +379,7 @@ fn download_segments(
         file.truncate(segment.len().into())?;
         let parts = segment.named_parts(*number).filter(|(_, range)| range.start >= present_len);
         let parts: Vec<_> = parts.filter(|_| !segment.is_finished).collect();
-        let downloaded = in_parallel(&parts, |(name, range)| {
+        let downloaded = in_parallel_phase("Restoring the log", &parts, |(name, range)| {
             file.write_at(&mut [IoSlice::new(&remote.objects.get(name)?)], range.start.into())
         });
         if unless_lost(downloaded)?.is_none() {
@@ -395,7 +395,7 @@ fn download_segments(
 fn download_index(remote: &RemoteLog, files: &[BackedUpFile]) -> Result<()> {
     let disk = &remote.disk;
     let folders = index::keep_only(disk, |name| files.iter().any(|file| file.name == name))?;
-    in_parallel(files, |file| {
+    in_parallel_phase("Restoring the index", files, |file| {
         let name = format!("{}/{}", folders[1], file.name);
         if has_file(disk, &name, file) {
             return disk.open(&name)?.sync();

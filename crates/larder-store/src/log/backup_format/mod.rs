@@ -334,8 +334,29 @@ pub(crate) fn in_parallel<T: Sync, R: Send>(
     items: &[T],
     request: impl Fn(&T) -> Result<R> + Sync,
 ) -> Result<Vec<R>> {
+    run_requests(items, request, || {})
+}
+
+/// Like [`in_parallel`], but reports each finished request as a step of `phase`.
+pub(crate) fn in_parallel_phase<T: Sync, R: Send>(
+    phase: &'static str,
+    items: &[T],
+    request: impl Fn(&T) -> Result<R> + Sync,
+) -> Result<Vec<R>> {
+    stop::start_phase(phase, items.len());
+    // The requests check for cancellation themselves.
+    run_requests(items, request, || drop(stop::step()))
+}
+
+fn run_requests<T: Sync, R: Send>(
+    items: &[T],
+    request: impl Fn(&T) -> Result<R> + Sync,
+    on_finished: fn(),
+) -> Result<Vec<R>> {
     if let [item] = items {
-        return Ok(vec![request(item)?]);
+        let response = request(item)?;
+        on_finished();
+        return Ok(vec![response]);
     }
     let next = Mutex::new(0..items.len());
     let cancel = Stop::new();
@@ -363,7 +384,10 @@ pub(crate) fn in_parallel<T: Sync, R: Send>(
         drop(done);
         loop {
             match receiver.recv_timeout(CANCEL_POLL_INTERVAL) {
-                Ok(result) => results.push(result),
+                Ok(result) => {
+                    results.push(result);
+                    on_finished();
+                }
                 Err(mpsc::RecvTimeoutError::Timeout) => {}
                 Err(mpsc::RecvTimeoutError::Disconnected) => return,
             }

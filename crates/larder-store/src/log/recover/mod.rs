@@ -7,6 +7,7 @@ pub(crate) mod holes;
 mod missing_segments;
 pub(crate) mod rebuild;
 pub(crate) mod replay;
+mod scan;
 
 use super::appender::Appender;
 use super::backup_format::RemoteLog;
@@ -83,12 +84,8 @@ pub(crate) fn recover(
     let mut builder = IndexBuilder::new(&index, quarantined);
     builder.spill_threshold_bytes = rebuilt.then_some(settings.memtable_bytes);
     let span = from..LogPosition::MAX;
-    let log = LogRange {
-        segments: &segments,
-        codec: &codec,
-        span,
-        earliest_end: earliest_end(&segments, checkpoint),
-    };
+    let earliest_end = earliest_end(&segments, checkpoint);
+    let log = LogRange { segments: &segments, codec: &codec, span, earliest_end, is_rebuild: rebuilt };
     let mut replayed = log.replay(policy_at, |found| builder.add(found))?;
     discard_torn_write(&segments, &mut replayed, checkpoint)?;
     let IndexBuilder { table, has_quarantined, .. } = builder;

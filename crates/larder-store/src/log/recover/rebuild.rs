@@ -145,7 +145,8 @@ impl Engine {
         let mut builder = IndexBuilder::new(new_index, false);
         builder.spill_threshold_bytes = Some(self.settings.memtable_bytes);
         let earliest_end = span.end;
-        let log = LogRange { segments: &self.segments, codec: &self.codec, span, earliest_end };
+        let log =
+            LogRange { segments: &self.segments, codec: &self.codec, span, earliest_end, is_rebuild: true };
         let replayed = log.replay(|_| damage_policy, |found| builder.add(found))?;
         self.has_quarantined.fetch_or(builder.has_quarantined, Ordering::AcqRel);
         new_index.write(&builder.table, None)?;

@@ -1,5 +1,6 @@
 //! Replays the log: converts its records back to edits of the index, for recovery and rebuilds.
 
+use super::scan::Scan;
 use crate::log::codec::Codec;
 use crate::log::format::edits;
 use crate::log::format::position::LogPosition;
@@ -61,6 +62,7 @@ pub(crate) struct ReplayOutcome {
 struct Replay<'a, F> {
     codec: &'a Codec,
     sink: F,
+    scan: Scan<'a>,
     pending: Vec<(Header, Vec<u8>)>,
     outcome: ReplayOutcome,
     span_end: LogPosition,
@@ -78,6 +80,8 @@ pub(crate) struct LogRange<'a> {
     /// The earliest position at which the log may end. From there on, the last record may be incomplete, and
     /// zeros up to the end of the segment are not damage.
     pub earliest_end: LogPosition,
+    /// True if the part is the whole log, from which a new index is built.
+    pub is_rebuild: bool,
 }
 
 impl LogRange<'_> {
@@ -86,14 +90,17 @@ impl LogRange<'_> {
     ///
     /// # Errors
     /// Returns errors of `sink` and of the disk, and `Corrupt` if an intact record cannot be decoded.
+    /// Returns `Unavailable` if this thread's work is canceled.
     pub(crate) fn replay(
         self,
         policy_at: impl Fn(LogPosition) -> DamagePolicy,
         sink: impl FnMut(ReplayedEdit) -> Result<()>,
     ) -> Result<ReplayOutcome> {
-        let Self { segments, codec, span: Range { start: from, end: span_end }, earliest_end } = self;
+        let Self { segments, codec, span: Range { start: from, end: span_end }, earliest_end, is_rebuild } =
+            self;
+        let scan = Scan::start(segments, from..span_end, is_rebuild);
         let outcome = ReplayOutcome { end: from, zeros_from: LogPosition::MAX, ..ReplayOutcome::default() };
-        let mut replay = Replay { codec, sink, pending: Vec::new(), outcome, span_end, earliest_end };
+        let mut replay = Replay { codec, sink, scan, pending: Vec::new(), outcome, span_end, earliest_end };
         let wanted = from.segment()..=span_end.segment();
         let mut reached = from;
         for number in segments.numbers().into_iter().filter(|n| wanted.contains(n)) {
@@ -108,6 +115,7 @@ impl LogRange<'_> {
             }
             reached = records.position();
         }
+        replay.scan.advance(span_end)?;
         Ok(replay.outcome)
     }
 }
@@ -142,6 +150,7 @@ impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
         self.pending.clear();
         while !records.at_end() && records.position() < self.span_end {
             let at = records.position();
+            self.scan.advance(at)?;
             let policy = policy_at(at);
             let mut header = self.skip_read_error(records.header(), policy, at)?;
             let mut payload = Vec::new();

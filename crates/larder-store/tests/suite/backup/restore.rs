@@ -2,8 +2,8 @@
 
 use super::fixture::*;
 use crate::log::full_disk::SmallDisk;
-use larder_core::{Error, ErrorKind, Timestamp};
-use larder_store::log::backup::{RestoreMode, has_backup};
+use larder_core::{Error, ErrorKind, Stop, Timestamp};
+use larder_store::log::backup::{RestoreMode, has_backup, restore};
 use larder_store::log::{LogSettings, LogStore};
 use larder_testkit::Random;
 use larder_testkit::objects::{Faults, Method};
@@ -26,6 +26,20 @@ fn existing_drive_is_backed_up_and_restored_lazily() {
     assert!(next.objects.counts().get_bytes < machine.objects.stored_bytes() / 4);
     assert_eq!(restored.digest().ok(), store.digest().ok());
     assert_intact(&restored, &drive);
+}
+
+#[test]
+fn restore_reports_its_progress() {
+    let machine = Machine::new();
+    let store = machine.open();
+    fill(&store, 0..40);
+    flush(&store);
+    let next = machine.other_machine();
+    let stop = Stop::new();
+    stop.scope(|| restore(&next.folder, &next.deps, &next.backup_deps(), RestoreMode::TakeOver))
+        .expect("the drive is restored");
+    let progress = stop.progress();
+    assert_eq!((progress.phase, progress.done), (Some("Restoring metadata"), progress.total.max(1)));
 }
 
 #[test]
