@@ -159,7 +159,7 @@ pub fn report_restore(store: &StoreSettings, restored: &RestoreReport, is_salvag
     }
     let mut fields = Fields::default();
     fields.add_each("Lost", &restored.lost);
-    let damage = find_damage(store);
+    let damage = larder_daemon::startup::with_progress("Checking the restored files", || find_damage(store));
     if let Ok((lost, scrubbed)) = &damage {
         fields.add_each("Lost", lost.iter().filter(|name| !restored.lost.contains(name)));
         fields.add_each("Damaged", &scrubbed.damaged);

@@ -1,10 +1,16 @@
 //! Queries and controls Larder's systemd units. Without systemd, queries return false or `None`.
 
-use larder_core::{Error, Result};
+use crate::progress;
+use larder_core::{Error, Result, Stop};
+use larder_drive::maintenance::TaskProgress;
+use std::io::IsTerminal;
 use std::process::{Command, Output, Stdio};
+use std::time::Duration;
 
 /// The unit of the system service.
 pub const SERVICE: &str = "larder.service";
+/// How often the status of a unit is read while waiting for it.
+const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A system unit or a user unit.
 #[derive(Clone, Copy)]
@@ -37,17 +43,40 @@ impl Unit<'_> {
         self.systemctl(&["is-active"]).output().is_ok_and(|output| output.status.success())
     }
 
-    /// Runs `systemctl` with `arguments` on the unit.
+    /// Runs `systemctl` with `arguments` on the unit. If that takes long, a terminal shows the unit's status.
     ///
     /// # Errors
     /// `Unavailable` if `systemctl` fails, with the reason that the unit logged.
     pub fn control(self, arguments: &[&str]) -> Result<()> {
-        let output = self.systemctl(arguments).output().map_err(|e| Error::io("systemctl", e))?;
+        let finished = Stop::new();
+        let output = std::thread::scope(|scope| {
+            if std::io::stderr().is_terminal() {
+                // Without this thread, only the status is missing.
+                let _ = std::thread::Builder::new().spawn_scoped(scope, || self.show_status(&finished));
+            }
+            let output = self.systemctl(arguments).output();
+            finished.set();
+            output
+        });
+        let output = output.map_err(|e| Error::io("systemctl", e))?;
         if output.status.success() {
             return Ok(());
         }
         let reason = self.last_error().unwrap_or_else(|| text(&output.stderr).trim().to_owned());
         Err(Error::unavailable(reason))
+    }
+
+    fn show_status(self, finished: &Stop) {
+        progress::show_during(|show| {
+            while finished.pause(STATUS_INTERVAL) {
+                if let Ok(output) = self.systemctl(&["show", "--property=StatusText", "--value"]).output() {
+                    show(&TaskProgress {
+                        step: text(&output.stdout).trim().to_owned(),
+                        ..TaskProgress::default()
+                    });
+                }
+            }
+        });
     }
 
     /// Returns the reason if the unit has failed or is being restarted after a failure. Without permission to

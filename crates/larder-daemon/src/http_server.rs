@@ -197,7 +197,11 @@ impl ThumbnailCipher for SecretCipher {
 
 /// Opens the thumbnail cache in `folder`.
 fn thumbnails(services: &Arc<Services>, folder: PathBuf) -> Arc<Thumbnails> {
-    Arc::new(Thumbnails::new(folder, Box::new(SecretCipher(services.clone()))))
+    Arc::new(Thumbnails::new(
+        folder,
+        Box::new(SecretCipher(services.clone())),
+        crate::memory::decoder_bytes(),
+    ))
 }
 
 /// Returns what the REST API needs to know about this server.

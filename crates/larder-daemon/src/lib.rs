@@ -22,7 +22,7 @@
 //! - [`export`] writes the files of a data directory out as plain files.
 //! - [`health`] collects a server's warnings, and [`notify`] tells the operator about them.
 //! - [`process`], [`background`], [`signals`], [`ready`] and [`sd_notify`] integrate with the operating
-//!   system and systemd.
+//!   system and systemd, and [`startup`] reports the progress of a slow start.
 //!
 //! # Example
 //!
@@ -64,6 +64,7 @@ pub mod export;
 pub mod health;
 pub mod http_server;
 mod maintenance;
+mod memory;
 mod metrics;
 pub mod notify;
 pub mod process;
@@ -78,6 +79,7 @@ pub mod sd_notify;
 pub mod signals;
 mod space;
 mod standby;
+pub mod startup;
 pub mod time;
 mod wanted_files;
 

@@ -45,6 +45,8 @@ const MOUNT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a shutdown waits for running requests before it tells the user.
 const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
+/// How long a start may continue after a termination signal, so that it can be followed by a clean shutdown.
+const INTERRUPTED_START_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long running commands get to finish at shutdown.
 const COMMANDS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum time that a finished command gets to send its response at shutdown.
@@ -111,9 +113,18 @@ pub(super) fn runtime() -> Result<Runtime> {
 }
 
 async fn serve(plan: DaemonPlan) -> Result<()> {
-    // From here on, a signal causes a clean shutdown, even during startup.
     let mut signals = Signals::listen()?;
-    let daemon = start(plan).await?;
+    let mut starting = std::pin::pin!(start(plan));
+    let daemon = tokio::select! {
+        started = &mut starting => started?,
+        () = signals.wait_for_stop() => {
+            return match tokio::time::timeout(INTERRUPTED_START_TIMEOUT, starting).await {
+                Ok(started) => started?.shut_down().await,
+                // An index rebuild can take hours, and is safe to abandon at any point.
+                Err(_) => Ok(()),
+            };
+        }
+    };
     daemon.wait_for_stop(&mut signals).await;
     daemon.shut_down().await
 }

@@ -5,6 +5,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
+/// How much longer systemd waits for the service after each call to [`still_starting`].
+const START_EXTENSION: Duration = Duration::from_secs(15 * 60);
+
 /// Sends `state`, such as `READY=1`. Does nothing if the process was not started by systemd.
 pub fn notify(state: &str) {
     if let Err(error) = try_notify(state) {
@@ -17,6 +20,11 @@ pub fn ready(status: &str) {
     // A file name in the status could contain a newline, which systemd would treat as the start of another
     // `KEY=VALUE` line.
     notify(&format!("READY=1\nSTATUS={}", status.replace('\n', " ")));
+}
+
+/// Reports what the starting service is doing, and extends its start timeout.
+pub(crate) fn still_starting(status: &str) {
+    notify(&format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={status}", START_EXTENSION.as_micros()));
 }
 
 /// Returns true if systemd expects notifications.

@@ -301,12 +301,12 @@ impl Maintenance {
     }
 
     /// Rebuilds the index from the log. With `accept_loss`, proceeds even if the log contains less than the
-    /// index.
-    pub fn rebuild(&self, accept_loss: bool, progress: &dyn Fn(TaskProgress)) -> Result<RebuildReport> {
+    /// index. Reports its progress with [`stop::start_phase`].
+    pub fn rebuild(&self, accept_loss: bool) -> Result<RebuildReport> {
         let _guard = self.lock.acquire();
-        progress(TaskProgress { step: "Rebuilding the index".into(), ..TaskProgress::default() });
         let started = self.now();
         if accept_loss { self.store.rebuild_accepting_loss() } else { self.store.rebuild() }?;
+        stop::start_phase("Counting files", 0);
         let recounted = self.recount()?;
         let elapsed = self.now().saturating_sub(started);
         Ok(RebuildReport { chunks: self.store.stats()?.chunks, elapsed, recounted })

@@ -1,4 +1,4 @@
-//! Limits decoding to one process per CPU. Users take turns, so that one user's slow files do not keep the
+//! Limits the number of running decoders. Users take turns, so that one user's slow files do not keep the
 //! others waiting.
 
 use larder_core::{Result, stop};

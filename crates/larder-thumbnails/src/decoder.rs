@@ -14,6 +14,9 @@ pub fn decoder() -> Option<ExitCode> {
     if arguments.next()? != PROCESS_NAME {
         return None;
     }
+    // If memory runs out, the kernel should kill this process and not the server, even if the server is
+    // larger. Source: proc_pid_oom_score_adj(5).
+    let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     let task = arguments.next()?;
     if let Some(tool) = ExternalTool::for_task(&task) {
         // This returns only if the tool could not be executed.

@@ -26,7 +26,7 @@
 //!     if let Some(code) = larder_thumbnails::decoder() {
 //!         return Ok(code);
 //!     }
-//!     let thumbnails = Thumbnails::new("thumbnails".into(), cipher);
+//!     let thumbnails = Thumbnails::new("thumbnails".into(), cipher, 512 << 20);
 //!     if let Some(image) = thumbnails.get(photo, ThumbnailSize::covering(200), "anna")? {
 //!         println!("the thumbnail has {} bytes", image.len());
 //!     }
@@ -185,13 +185,16 @@ impl fmt::Debug for Thumbnails {
 }
 
 impl Thumbnails {
-    /// Creates a cache in `folder`, which is created when the first thumbnail is stored.
-    pub fn new(folder: PathBuf, cipher: Box<dyn ThumbnailCipher>) -> Self {
+    /// Creates a cache in `folder`, which is created when the first thumbnail is stored. As many decoders
+    /// run at a time as fit into `memory_bytes`, but at least one, and at most one per CPU.
+    pub fn new(folder: PathBuf, cipher: Box<dyn ThumbnailCipher>, memory_bytes: u64) -> Self {
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        let decoders = (memory_bytes / sandbox::MAX_MEMORY_BYTES).clamp(1, cpus as u64);
         Self {
             cache: ThumbnailCache::new(folder),
             cipher,
             undecodable: Mutex::default(),
-            cpus: Cpus::new(std::thread::available_parallelism().map_or(1, usize::from)),
+            cpus: Cpus::new(decoders as usize),
         }
     }
 

@@ -26,6 +26,17 @@ pub(crate) const CANNOT_START: u8 = 127;
 const TIME_LIMIT: Duration = Duration::from_secs(60);
 /// The maximum output read from a child process, in bytes. A PNG of 1024 by 1024 pixels can be up to 8 MiB.
 const MAX_OUTPUT_BYTES: u64 = 16 << 20;
+/// The signals that content can cause, by crashing a decoder or by exceeding the limits of its sandbox.
+const CONTENT_SIGNALS: [i32; 8] = [
+    libc::SIGABRT,
+    libc::SIGSEGV,
+    libc::SIGILL,
+    libc::SIGTRAP,
+    libc::SIGFPE,
+    libc::SIGXCPU,
+    libc::SIGXFSZ,
+    libc::SIGPIPE,
+];
 
 /// A child process that is killed on drop.
 pub(crate) struct DecoderProcess(pub(crate) Child);
@@ -99,7 +110,7 @@ fn collect_within(mut decoder: DecoderProcess, time_limit: Duration) -> Result<O
         tracing::warn!("thumbnail decoder cannot start; check that the server may use seccomp and Landlock");
         return Err(Error::unavailable("the thumbnail decoder cannot start"));
     }
-    if matches!(status.signal(), Some(libc::SIGKILL | libc::SIGTERM | libc::SIGINT | libc::SIGSYS)) {
+    if status.signal().is_some_and(|signal| !CONTENT_SIGNALS.contains(&signal)) {
         tracing::warn!(%status, "thumbnail decoder was killed");
         return Err(Error::unavailable("the thumbnail decoder was killed"));
     }
@@ -147,7 +158,7 @@ mod tests {
     fn a_failure_of_the_machine_is_not_blamed_on_the_content() {
         assert_eq!(outcome("printf a", TIME_LIMIT), Ok(Some(b"a".to_vec())));
         assert_eq!(outcome("printf a; exit 1", TIME_LIMIT), Ok(None));
-        for script in ["exit 127", "kill -KILL $$"] {
+        for script in ["exit 127", "kill -KILL $$", "kill -USR1 $$"] {
             assert_eq!(outcome(script, TIME_LIMIT), Err(ErrorKind::Unavailable), "{script}");
         }
     }

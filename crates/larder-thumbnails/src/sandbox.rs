@@ -14,7 +14,7 @@ use rustix::process::{Resource, Rlimit, Signal, geteuid, set_parent_process_deat
 use std::io;
 
 /// The limit on data memory, in bytes.
-const MAX_MEMORY_BYTES: u64 = 256 << 20;
+pub(crate) const MAX_MEMORY_BYTES: u64 = 256 << 20;
 /// The CPU time limit, in seconds.
 const MAX_CPU_TIME_S: u64 = 10;
 /// The user and group ID of `nobody`.

@@ -83,20 +83,29 @@ pub fn missing_decoders() -> Vec<&'static str> {
 /// Extracts a PNG image from `content` with the first of `tools` that finds one.
 ///
 /// # Errors
-/// Errors from reading the content, from running the last tool, and from [`larder_core::stop::check`].
+/// Errors from reading the content, from running the tools, and from [`larder_core::stop::check`].
 pub(crate) fn extract_image(
     tools: &[&ExternalTool],
     content: &dyn ThumbnailSource,
 ) -> Result<Option<Vec<u8>>> {
     let input = copy_ends(content)?;
-    let mut outcome = Ok(None);
-    for tool in tools {
+    first_image(tools.iter().map(|tool| {
         stop::check()?;
         let mut command = process::command(tool.task);
         command.stdin(input.try_clone().map_err(io_error)?);
-        outcome = collect_output(DecoderProcess(command.spawn().map_err(io_error)?));
-        if matches!(outcome, Ok(Some(_))) {
-            break;
+        collect_output(DecoderProcess(command.spawn().map_err(io_error)?))
+    }))
+}
+
+/// Returns the first image, or `None` only if every attempt has rejected the content. A tool that was killed
+/// might have found an image.
+fn first_image(attempts: impl IntoIterator<Item = Result<Option<Vec<u8>>>>) -> Result<Option<Vec<u8>>> {
+    let mut outcome = Ok(None);
+    for attempt in attempts {
+        match attempt {
+            Ok(Some(image)) => return Ok(Some(image)),
+            Ok(None) => {}
+            Err(error) => outcome = Err(error),
         }
     }
     outcome
@@ -172,4 +181,17 @@ fn copy_ends(content: &dyn ThumbnailSource) -> Result<File> {
 
 fn io_error(error: io::Error) -> Error {
     Error::io("making a thumbnail", error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_rejection_does_not_hide_a_killed_tool() {
+        let killed = || Err(Error::unavailable("killed"));
+        assert!(first_image([killed(), Ok(None)]).is_err());
+        assert_eq!(first_image([killed(), Ok(Some(vec![1]))]).ok(), Some(Some(vec![1])));
+        assert_eq!(first_image([Ok(None), Ok(None)]).ok(), Some(None));
+    }
 }

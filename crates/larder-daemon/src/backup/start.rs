@@ -11,7 +11,7 @@ use crate::config::backup_record::{
 };
 use crate::config::key_file::read_key;
 use crate::drive::open_drive::{log_deps, prepare_directory};
-use crate::time;
+use crate::{startup, time};
 use larder_core::{Error, ErrorKind, Result, hex};
 use larder_drive::Clock;
 use larder_store::log::LogDeps;
@@ -104,7 +104,8 @@ pub fn restore(
     }
     prepare_directory(data)?;
     let restore = if config.should_salvage { backup::salvage } else { backup::restore };
-    let restored = restore(data, &deps, &backup, mode).map_err(|error| match error.kind() {
+    let restored = startup::with_progress("Restoring the drive", || restore(data, &deps, &backup, mode));
+    let restored = restored.map_err(|error| match error.kind() {
         ErrorKind::Exists if data.join(KEY_FILE).exists() => {
             Error::exists(format!("{} already contains a drive, and its backup was stopped", data.display()))
                 .with_hint(

@@ -232,7 +232,7 @@ impl Config {
         let days = options.audit_days.or(self.file.audit_days).unwrap_or(365);
         let origin = self.origin(options.audit_days.is_some(), "audit-days");
         let audit_days = check_range(days, &(1..=MAX_DAYS), &origin)?;
-        let cache_mib = options.cache_mib.or(self.file.cache_mib).unwrap_or(64);
+        let cache_mib = options.cache_mib.or(self.file.cache_mib).unwrap_or_else(crate::memory::cache_mib);
         let origin = self.origin(options.cache_mib.is_some(), "cache-mib");
         let cache_mib = check_range(cache_mib, &(8..=1 << 20), &origin)?;
         let deadline_s =

@@ -39,7 +39,7 @@ pub struct GlobalOptions {
     /// Number of days to keep audit log events [default: 365]
     #[arg(long, global = true, env = "LARDER_AUDIT_DAYS", value_name = "DAYS")]
     pub audit_days: Option<u32>,
-    /// Size of the in-memory chunk cache, in MiB [default: 64]
+    /// Size of the in-memory chunk cache, in MiB [default: 8 to 64]
     #[arg(long, global = true, env = "LARDER_CACHE_MIB", value_name = "MIB")]
     pub cache_mib: Option<u32>,
     /// How long a read waits for data from the server, in seconds [default: 30]

@@ -10,6 +10,7 @@ use crate::clock::tick;
 use crate::config::StoreSettings;
 use crate::drive::mount_table;
 use crate::drive::open_drive::OpenDrive;
+use crate::startup::with_progress;
 use larder_core::{Error, ErrorCode, ErrorKind, Result};
 use larder_drive::maintenance::TaskProgress;
 use larder_fuse::COMMAND_XATTR;
@@ -59,7 +60,7 @@ pub fn execute(
         if let Some(stream) = connect(settings)? {
             return round_trip(settings, stream, &request, progress);
         }
-        match OpenDrive::open_existing(settings) {
+        match with_progress("Opening the drive", || OpenDrive::open_existing(settings)) {
             Err(error) if error.kind() == ErrorKind::Conflict && tick().since(started) < BUSY_TIMEOUT => {
                 sleep_briefly()
             }
@@ -76,7 +77,7 @@ pub fn execute(
 pub fn open(settings: &StoreSettings) -> Result<OpenDrive> {
     let started = tick();
     loop {
-        let opened = OpenDrive::open(settings);
+        let opened = with_progress("Opening the drive", || OpenDrive::open(settings));
         let is_busy = opened.as_ref().is_err_and(|error| error.kind() == ErrorKind::Conflict);
         if !is_busy || tick().since(started) >= BUSY_TIMEOUT || connect(settings)?.is_some() {
             return opened;

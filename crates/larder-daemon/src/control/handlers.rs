@@ -5,6 +5,7 @@
 //! cannot handle requests about mounts or metrics.
 
 use super::fetches::FetchOptions;
+use super::phases::report_phases;
 use super::protocol::{ControlRequest, MountPoint, StoreRequest, Unmounted, encode};
 use super::rules::{RulesEditor, RulesResponse};
 use super::store::{self, GcResponse, RebuildResponse, ScrubResponse};
@@ -183,9 +184,9 @@ impl RequestHandler {
                 }
                 encode(Ok(ScrubResponse::new(&self.opened, report)))
             }
-            StoreRequest::Rebuild { accept_loss } => {
-                encode(maintenance.rebuild(accept_loss, progress).map(RebuildResponse::from))
-            }
+            StoreRequest::Rebuild { accept_loss } => encode(
+                report_phases(progress, || maintenance.rebuild(accept_loss)).map(RebuildResponse::from),
+            ),
             StoreRequest::Stats => encode(store::stats(maintenance)),
         }
     }

@@ -21,6 +21,7 @@ pub mod handover;
 pub mod json_path;
 pub mod limits;
 pub mod manifest;
+mod phases;
 pub mod protocol;
 pub mod publication;
 pub mod residency;

@@ -88,7 +88,9 @@ impl OpenDrive {
             settings.peer_port = None;
         }
         let cache_limit = project_url.is_some().then(|| cache_limit_bytes(&settings)).transpose()?;
-        let log_settings = cache_limit.map_or_else(Default::default, evictor::log_settings);
+        let mut log_settings = cache_limit.map_or_else(Default::default, evictor::log_settings);
+        let max_cache_bytes = u64::from(crate::memory::cache_mib()) << 20;
+        log_settings.index_cache_bytes = log_settings.index_cache_bytes.min(max_cache_bytes);
         let store = open_store(&settings, log_settings)?;
         Self::assemble(settings, store, project_url.zip(cache_limit))
     }
@@ -96,7 +98,8 @@ impl OpenDrive {
     /// Opens the drive described by `settings` without writing to its data directory. See
     /// [`LogStore::open_read_only`], which also explains `scratch`.
     pub(crate) fn open_read_only(settings: &StoreSettings, scratch: &Path) -> Result<Self> {
-        let store = LogStore::open_read_only(&settings.data, scratch, &log_deps(settings)?)?;
+        let open = || LogStore::open_read_only(&settings.data, scratch, &log_deps(settings)?);
+        let store = crate::startup::with_progress("Opening the drive", open)?;
         Self::assemble(
             StoreSettings { data: scratch.to_owned(), backup: None, ..settings.clone() },
             store,

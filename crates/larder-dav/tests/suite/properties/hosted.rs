@@ -102,7 +102,7 @@ impl ThumbnailCipher for NoopCipher {
 fn only_a_large_thumbnail_makes_a_device_send_a_file() {
     let server = server();
     let device = create_hosted(&server, &["desk"]);
-    let thumbnails = Some(Arc::new(Thumbnails::new("/nonexistent".into(), Box::new(NoopCipher))));
+    let thumbnails = Some(Arc::new(Thumbnails::new("/nonexistent".into(), Box::new(NoopCipher), 0)));
     let settings = DavSettings { thumbnails, ..DavSettings::home(0, 0, noise) };
     let service = DavService::new(server.drive.clone(), settings);
     let server = Server::with_service(service, server.drive.clone(), Role::Owner);
