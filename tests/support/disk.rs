@@ -30,6 +30,24 @@ impl SmallDisk {
         SmallDisk(path)
     }
 
+    /// Mounts the file system in `image` at `path`, on a loop device of fixed size. Requires root.
+    pub fn from_image(path: PathBuf, image: &Path) -> SmallDisk {
+        std::fs::create_dir_all(&path).expect("the mount point is created");
+        ok("mount", &["-o", "loop", text(image), text(&path)], 20);
+        ok("chmod", &["700", text(&path)], 20);
+        SmallDisk(path)
+    }
+
+    /// Returns the number of read requests of a loop device, and their bytes. Source: Linux,
+    /// Documentation/block/stat.rst.
+    pub fn reads(&self) -> (u64, u64) {
+        let device = ok("mountpoint", &["-d", text(&self.0)], 20).stdout;
+        let stat = std::fs::read_to_string(format!("/sys/dev/block/{}/stat", device.trim()));
+        let stat = stat.expect("the disk is a block device");
+        let fields: Vec<u64> = stat.split_whitespace().flat_map(str::parse::<u64>).collect();
+        (fields[0], fields[2] * 512)
+    }
+
     /// Makes the disk larger.
     pub fn grow(&self) {
         assert!(self.resize(GROWN_DISK_MIB << 20), "failed to grow the disk");

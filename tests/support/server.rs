@@ -1,5 +1,6 @@
 //! Runs the `larder` binary the way users do.
 
+use super::cgroup::MemoryGroup;
 use super::http::Client;
 use super::namespace::Namespace;
 use super::process::{self, ProcessOutput, reap_in_background, signal};
@@ -92,6 +93,7 @@ pub struct TestEnv {
     /// The port that servers listen on; 0 for any free port.
     port: u16,
     namespace: Option<Namespace>,
+    memory_group: Option<MemoryGroup>,
     env_vars: Vec<(&'static str, &'static str)>,
     _temp_dir: tempfile::TempDir,
 }
@@ -115,6 +117,7 @@ impl TestEnv {
             arguments: Vec::new(),
             port: 0,
             namespace: None,
+            memory_group: None,
             env_vars: Vec::new(),
             _temp_dir: folder,
         }
@@ -148,6 +151,17 @@ impl TestEnv {
     pub fn in_namespace(mut self, namespace: Namespace) -> TestEnv {
         self.namespace = Some(namespace);
         self
+    }
+
+    /// Runs servers and mounts in this group.
+    pub fn in_memory_group(mut self, group: MemoryGroup) -> TestEnv {
+        self.memory_group = Some(group);
+        self
+    }
+
+    /// Returns the group that was given to [`TestEnv::in_memory_group`].
+    pub fn memory_group(&self) -> &MemoryGroup {
+        self.memory_group.as_ref().expect("the environment has a memory limit")
     }
 
     /// Wraps `command` to run in the namespace, if there is one.
@@ -313,6 +327,9 @@ impl TestEnv {
     }
 
     fn spawn_command(&self, command: &mut Command) -> Server {
+        if let Some(group) = &self.memory_group {
+            group.add(command);
+        }
         let log = OpenOptions::new().create(true).append(true).open(self.log_file()).expect("the log opens");
         Server { process: LineProcess::start(command.stderr(log)), address: ([127, 0, 0, 1], 0).into() }
     }

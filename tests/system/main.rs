@@ -31,6 +31,7 @@ mod server {
     mod schema;
     pub mod shares;
     mod shown_folders;
+    mod small_machine;
     mod thumbnails;
     mod uploads;
 }

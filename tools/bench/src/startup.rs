@@ -1,7 +1,9 @@
 //! Measures Larder's recovery time after `kill -9` and its memory use, with a million files and 10 GiB of
-//! data. After each restart, the last file acknowledged before the kill must exist.
+//! data. After each restart, the last file acknowledged before the kill must exist. Also measures how
+//! fast a lost index is rebuilt.
 
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, Read};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
@@ -31,13 +33,19 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
         return Ok(());
     }
     let dir = options.scratch.join("start");
-    std::fs::create_dir_all(&dir)?;
+    fs::create_dir_all(&dir)?;
     let boot = |dir: &Path| Server::start(ServerKind::Larder, &options.larder, dir, &[]);
     let mut server = boot(&dir)?;
     let files = options.count(FILES);
     reset_peak(server.process.id());
     let large_bytes = (options.size_bytes * SIZE_FACTOR).saturating_sub((files * SMALL_BYTES) as u64);
     flood(&server, "/large", large_bytes)?;
+    let large_peak_mib = memory(server.process.id()).peak_mib;
+    drop(server);
+    if let Some(speeds) = rebuild(options, &dir, table)? {
+        table.record("rebuild_large", "larder", speeds.rebuild / speeds.disk);
+    }
+    server = boot(&dir)?;
     let start = Instant::now();
     for folder in 0..files.div_ceil(FOLDER_FILES) {
         Connection::connect(&server)?
@@ -50,7 +58,7 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
         "start: uploaded {files} files of {SMALL_BYTES} bytes over {SETUP_CONNECTIONS} connections at \
          {rate:.0} files/s"
     ));
-    table.record("rss_million", "larder", memory(server.process.id()).peak_mib);
+    table.record("rss_million", "larder", memory(server.process.id()).peak_mib.max(large_peak_mib));
     for round in 0..options.rounds {
         for (id, is_cold) in [("start_warm", false), ("start_cold", true)] {
             fill_files(&server, &format!("-tail-{round}-{is_cold}"), options.count(TAIL_FILES))?;
@@ -72,7 +80,41 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     let mut listing = Vec::new();
     Connection::connect(&server)?.propfind("/f0/", b"", &mut listing)?;
     table.record("rss_restarted", "larder", memory(server.process.id()).current_mib);
+    drop(server);
+    if let Some(speeds) = rebuild(options, &dir, table)? {
+        table.record("rebuild_million", "larder", speeds.rebuild);
+    }
     Ok(())
+}
+
+/// How fast the log is read with empty kernel caches, in MiB/s.
+struct Speeds {
+    disk: f64,
+    rebuild: f64,
+}
+
+/// Reads the log of the stopped server in `dir`, and then times a start without an index. Returns `None` if
+/// the kernel's caches cannot be emptied.
+fn rebuild(options: &Options, dir: &Path, table: &mut Table) -> io::Result<Option<Speeds>> {
+    if let Err(error) = options.prepare_cold() {
+        table.note(format!("index rebuild skipped: {error}"));
+        return Ok(None);
+    }
+    let mut buffer = vec![0; 1 << 20];
+    let mut mib = 0.0;
+    let start = Instant::now();
+    for segment in fs::read_dir(dir.join("data/segments"))? {
+        let mut file = File::open(segment?.path())?;
+        while let read @ 1.. = file.read(&mut buffer)? {
+            mib += read as f64 / f64::from(1 << 20);
+        }
+    }
+    let disk = mib / start.elapsed().as_secs_f64();
+    fs::remove_dir_all(dir.join("data/index"))?;
+    options.prepare_cold()?;
+    let start = Instant::now();
+    let _server = Server::start(ServerKind::Larder, &options.larder, dir, &[])?;
+    Ok(Some(Speeds { disk, rebuild: mib / start.elapsed().as_secs_f64() }))
 }
 
 /// Uploads small files into the folders `/fN`, which must exist. Their names end with `suffix`.

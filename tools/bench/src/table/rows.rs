@@ -230,6 +230,8 @@ pub const ROWS: &[Row] = &[
     row("rss_restarted", "RSS after a restart with them and one listing", "MiB", &[Goal::AtMost(1024.0)]),
     row("start_warm", "start after kill -9 with them, to the first response", "s", &[Goal::AtMost(3.0)]),
     row("start_cold", "the same, with empty kernel caches", "s", &[Goal::AtMost(3.0)]),
+    row("rebuild_large", "index rebuild ÷ sequential read, large files", "ratio", &[Goal::AtLeast(0.7)]),
+    row("rebuild_million", "index rebuild with the 1,000,000 files too", "MiB/s", &[Goal::AtLeast(100.0)]),
     row("throttle_error", "throttle: worst deviation of rate", "%", &[Goal::AtMost(3.0)]),
     row("throttle_share", "throttle: worst share, slowest ÷ fastest stream", "ratio", &[Goal::AtLeast(0.9)]),
     row("copy_put", "with a backup: PUT 512 MiB", "MiB/s", &[Goal::Peer("without a backup", 0.95)]),
