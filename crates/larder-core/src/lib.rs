@@ -32,6 +32,10 @@
 
 #![warn(unreachable_pub)]
 
+// Every other crate depends on this one, so this is the first error that a build on such a system shows.
+#[cfg(not(all(target_pointer_width = "64", any(target_arch = "x86_64", target_arch = "aarch64"))))]
+compile_error!("Larder needs a 64-bit system: x86-64 or ARM64. On a Raspberry Pi, install the 64-bit OS.");
+
 mod account_check;
 pub mod byte_size;
 pub mod chunker;
