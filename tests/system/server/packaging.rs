@@ -1,5 +1,5 @@
 //! Tests the files that ship with the binary: the systemd units, the helper for mount(8) and fstab, the
-//! Debian package and the container recipe.
+//! Debian package and the Dockerfile.
 
 mod adopt_drive;
 mod clean_root;
