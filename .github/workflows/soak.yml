@@ -1,0 +1,26 @@
+name: Soak
+
+on:
+  schedule:
+    - cron: "17 2 * * 6"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  soak:
+    # GitHub stops a job after six hours, so the tests are split.
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [1, 2, 3, 4]
+    runs-on: ubuntu-24.04
+    container:
+      image: rust:1.95-bookworm
+      # The tests need FUSE, loop devices and namespaces.
+      options: --privileged --init --volume /dev:/dev
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/setup
+      - run: tests/run soak --partition hash:${{ matrix.part }}/4
