@@ -7,6 +7,7 @@ use super::{escape, progress};
 use larder_core::{Error, ErrorKind, Result};
 use larder_daemon::config::data_directory::contains_drive;
 use larder_daemon::config::options::GlobalOptions;
+use larder_daemon::config::paths::check_service_disk;
 use larder_daemon::config::{Config, StoreSettings, logging};
 use larder_daemon::control::client::decode;
 use larder_daemon::control::protocol::ControlRequest;
@@ -211,7 +212,8 @@ impl CliContext {
     pub fn all_drives(&self) -> Result<Vec<StoreSettings>> {
         let local = self.store()?;
         let is_explicit = self.options.data.is_some();
-        let has_local = is_explicit || contains_drive(&local.data);
+        let has_local =
+            is_explicit || contains_drive(&local.data) || check_service_disk(&local.data).is_err();
         let mut others = if is_explicit || (has_local && self.options.json) {
             Vec::new()
         } else {

@@ -62,8 +62,7 @@ impl Unit<'_> {
         if output.status.success() {
             return Ok(());
         }
-        let reason = self.last_error().unwrap_or_else(|| text(&output.stderr).trim().to_owned());
-        Err(Error::unavailable(reason))
+        Err(self.last_error().unwrap_or_else(|| Error::unavailable(text(&output.stderr).trim())))
     }
 
     fn show_status(self, finished: &Stop) {
@@ -85,11 +84,12 @@ impl Unit<'_> {
         let show = ["show", "--property=ActiveState,SubState", "--value"];
         let state = text(&self.systemctl(&show).output().ok()?.stdout);
         let has_failed = state.lines().any(|state| matches!(state, "failed" | "auto-restart"));
-        has_failed.then(|| self.last_error().unwrap_or_else(|| "its service has failed".to_owned()))
+        has_failed
+            .then(|| self.last_error().as_ref().map_or("its service has failed", Error::message).to_owned())
     }
 
-    /// Returns the last error message that Larder wrote to the unit's journal.
-    fn last_error(self) -> Option<String> {
+    /// Returns the last error that Larder wrote to the unit's journal, with its hint.
+    fn last_error(self) -> Option<Error> {
         let (unit_flag, name) = match self {
             Unit::System(name) => ("--unit", name),
             Unit::User(name) => ("--user-unit", name),
@@ -97,7 +97,15 @@ impl Unit<'_> {
         let mut journal = Command::new("journalctl");
         journal.args(["--quiet", "--output=cat", "--lines=20", unit_flag, name]).stdin(Stdio::null());
         let Output { stdout, .. } = journal.output().ok()?;
-        text(&stdout).lines().rev().find_map(|line| line.strip_prefix("larder: ")).map(str::to_owned)
+        let mut last = None;
+        for line in text(&stdout).lines() {
+            if let Some(message) = line.strip_prefix("larder: ") {
+                last = Some(Error::unavailable(message));
+            } else if let Some(hint) = line.strip_prefix("hint: ") {
+                last = last.map(|error: Error| error.with_hint(hint.to_owned()));
+            }
+        }
+        last
     }
 }
 

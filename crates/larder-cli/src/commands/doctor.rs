@@ -12,7 +12,7 @@ use larder_daemon::backup::status::{BackupResponse, is_disk_full};
 use larder_daemon::config::StoreSettings;
 use larder_daemon::config::backup_record::BackupRecord;
 use larder_daemon::config::data_directory::{ORIGIN_FILE, contains_drive};
-use larder_daemon::config::paths::SERVICE_DATA;
+use larder_daemon::config::paths::{SERVICE_DATA, check_service_disk};
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::server::{connect, socket_path};
@@ -166,6 +166,9 @@ fn check_free_space(data: &Path) -> Finding {
 
 fn server(data: &Path) -> Finding {
     let check = "server";
+    if let Err(error) = check_service_disk(data) {
+        return Finding { check, ok: false, message: error.to_string() };
+    }
     match connect(data) {
         Ok(_) => Finding { check, ok: true, message: "running".into() },
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {

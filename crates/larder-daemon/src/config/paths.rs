@@ -1,7 +1,7 @@
 //! Locates the current user's configuration and data directories. Source: XDG Base Directory Specification
 //! 0.8.
 
-use larder_core::Error;
+use larder_core::{Error, Result};
 use std::path::{Path, PathBuf};
 
 /// Returns the home directory.
@@ -38,6 +38,24 @@ pub fn desktop_thumbnails() -> Option<PathBuf> {
 
 /// Data directory of the system service. Source: systemd/larder.service.
 pub const SERVICE_DATA: &str = "/var/lib/larder";
+/// The drop-in that ties the system service to its data disk. It exists only if the drive is on such a disk.
+pub const SERVICE_DISK_DROP_IN: &str = "/etc/systemd/system/larder.service.d/data-disk.conf";
+
+/// Checks that the data disk is present, if `data` is the system service's directory.
+///
+/// # Errors
+/// `Unavailable` if root cannot find the drive on that disk.
+pub fn check_service_disk(data: &Path) -> Result<()> {
+    if data != Path::new(SERVICE_DATA) || contains_drive(data) {
+        return Ok(());
+    }
+    if !rustix::process::geteuid().is_root() || !Path::new(SERVICE_DISK_DROP_IN).exists() {
+        return Ok(());
+    }
+    let dir = data.read_link().unwrap_or_else(|_| data.to_owned());
+    Err(Error::unavailable(format!("the service's drive is not at {}", dir.display()))
+        .with_hint("connect and mount its disk, then run `sudo systemctl start larder`"))
+}
 
 /// Returns the default data directory. This is the system service's directory if it contains a drive that the
 /// user can see and the user has no drive of their own. Otherwise it is the user's own directory.
@@ -61,7 +79,8 @@ pub fn drives_in_home_directories() -> Vec<PathBuf> {
 fn choose_default_data(own: Option<PathBuf>, service: &Path) -> Option<PathBuf> {
     let has_own = own.as_ref().is_some_and(|own| contains_drive(own));
     // Only root and the service's user can see inside the service's directory.
-    if !has_own && contains_drive(service) { Some(service.to_path_buf()) } else { own }
+    let has_service = contains_drive(service) || check_service_disk(service).is_err();
+    if !has_own && has_service { Some(service.to_path_buf()) } else { own }
 }
 
 /// Entries whose presence indicates that a data directory contains a drive.

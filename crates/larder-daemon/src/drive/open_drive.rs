@@ -10,7 +10,7 @@ use crate::config::backup_record::DriveBackup;
 use crate::config::data_directory::{check_owner, contains_drive, create_private, ensure_private};
 use crate::config::key_file::read_key;
 use crate::config::options::{MountPolicy, PausedReads};
-use crate::config::paths::SERVICE_DATA;
+use crate::config::paths::{SERVICE_DATA, check_service_disk};
 use crate::drive::backup_sender::BackupSender;
 use crate::drive::instance_lock;
 use crate::drive::lease::PrimaryStore;
@@ -191,6 +191,7 @@ impl OpenDrive {
     pub fn open_existing(settings: &StoreSettings) -> Result<Self> {
         instance_lock::check_standalone(&settings.data)?;
         if !contains_drive(&settings.data) {
+            check_service_disk(&settings.data)?;
             let message =
                 format!("no drive found in {}: create one with `larder up`", settings.data.display());
             let error = Error::not_found(message);
@@ -513,6 +514,7 @@ fn cache_limit_bytes(settings: &StoreSettings) -> Result<u64> {
 /// # Errors
 /// `Denied` if the directory belongs to another user, or is accessible to other users.
 pub fn prepare_directory(data: &Path) -> Result<()> {
+    check_service_disk(data)?;
     create_private(data)?;
     check_owner(data)?;
     ensure_private(data)

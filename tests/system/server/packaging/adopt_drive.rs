@@ -16,6 +16,10 @@ const SETUP_SCRIPT: &str = r#"
     printf '#!/bin/sh\necho "$*" >> "$PLACE/asked"\n' > programs/systemctl
     echo '[ "$1" != stop ] || . "$PLACE/stop"' >> programs/systemctl
     chmod +x programs/systemctl
+    # The real `runuser` is hidden, because /usr/sbin is replaced.
+    printf '#!/bin/sh\nshift 3\nexec setpriv --reuid 64002 --regid 64002 --clear-groups "$@"\n' \
+        > programs/runuser
+    chmod +x programs/runuser
     touch stop
     export PATH="$PLACE/programs:$PATH" SUDO_USER=anna
 "#;
@@ -48,10 +52,6 @@ fn service_adopts_a_trial_drive() {
 fn adoption_does_not_end_a_backup_in_a_directory() {
     run_script(
         r#"
-        # The real `runuser` is hidden, because /usr/sbin is replaced.
-        printf '#!/bin/sh\nshift 3\nexec setpriv --reuid 64002 --regid 64002 --clear-groups "$@"\n' \
-            > programs/runuser
-        chmod +x programs/runuser
         mkdir -p /etc/larder/usb
         larder up --no-mount --daemon --listen 127.0.0.1:0 --backup /etc/larder/usb
         larder status --json | sed -n 's/.*"pid": *\([0-9]*\).*/\1/p' > pid
@@ -116,6 +116,65 @@ fn drive_replaced_by_a_symlink_is_not_adopted() {
         [ ! -L /var/lib/larder ]
         [ "$(stat -c %U private)" = root ]
         if grep enable asked; then exit 1; fi
+        "#,
+    );
+}
+
+#[test]
+fn drive_on_another_disk_stays_there() {
+    run_script(
+        r#"
+        disk=/var/lib/disk
+        mkdir $disk
+        refused larder up --service --data $disk/larder 2> refused
+        grep "would be created on the system disk" refused
+
+        mount -t tmpfs disk $disk
+        mkdir -p $disk/larder/segments
+        larder up --service --data $disk/larder
+        [ "$(readlink /var/lib/larder) $(stat -c %U $disk/larder/segments)" = "$disk/larder larder" ]
+        grep "RequiresMountsFor=.$disk.$" /etc/systemd/system/larder.service.d/data-disk.conf
+
+        umount $disk
+        for command in status "admin stats" "up --service" "up --no-mount --daemon --listen 127.0.0.1:0"; do
+            refused larder $command 2> refused
+            grep "mount its disk" refused
+        done
+        rmdir $disk
+        "#,
+    );
+}
+
+#[test]
+fn drive_moves_to_a_disk_at_the_service_directory_only_if_it_fits() {
+    run_script(
+        r#"
+        mkdir /var/lib/larder data/segments
+        mount -t tmpfs -o size=1M disk /var/lib/larder
+        head -c 2M /dev/urandom | tee expected > data/segments/1
+        refused larder up --service --data data
+        [ -z "$(ls -A /var/lib/larder)" ]
+
+        mount -o remount,size=4M /var/lib/larder
+        larder up --service --data data
+        cmp expected /var/lib/larder/segments/1
+        [ "$(ls -A /var/lib/larder) $(stat -c %U:%a /var/lib/larder)" = "segments larder:700" ]
+        [ ! -e data ]
+        "#,
+    );
+}
+
+#[test]
+fn path_on_another_disk_replaced_by_a_symlink_is_not_adopted() {
+    run_script(
+        r#"
+        mkdir /var/lib/disk
+        mount -t tmpfs disk /var/lib/disk
+        mkdir -p /var/lib/disk/anna/larder/segments private/larder/segments
+        echo 'cd /var/lib/disk; mv anna away; ln -s "$PLACE/private" anna' > stop
+        refused larder up --service --data /var/lib/disk/anna/larder 2> refused
+        grep "replaced by a symlink" refused
+        [ "$(stat -c %U private/larder)" = root ]
         "#,
     );
 }

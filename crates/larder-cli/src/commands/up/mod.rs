@@ -20,8 +20,9 @@ use std::process::ExitCode;
 pub struct UpArgs {
     /// Mount point [default: ~/Larder]
     dir: Option<PathBuf>,
-    /// Hand the drive over to the system service, so that it starts at boot. Requires sudo. The drive moves
-    /// to /var/lib/larder, and --listen and --notify are saved in the service's configuration
+    /// Hand the drive over to the system service, so that it starts at boot. Requires sudo. A drive on the
+    /// system disk moves to /var/lib/larder, and a drive on another disk stays there. Only --listen,
+    /// --backup, --show and --notify are saved for the service
     #[arg(long, conflicts_with = "dir")]
     service: bool,
     /// Serve the drive without mounting it
@@ -41,14 +42,12 @@ impl UpArgs {
                 let hint = "set `cluster` in /etc/larder/larder.toml instead";
                 return Err(Error::invalid("--service cannot be used with --cluster").with_hint(hint));
             }
-            if self.server.backup.backup.is_some() || self.server.backup.restore_from.is_some() {
-                let hint = "start the drive once with that flag first: it keeps its backup when it moves to the \
-                     service";
-                return Err(Error::invalid("--service cannot be used with --backup or --restore-from")
-                    .with_hint(hint));
+            if self.server.backup.restore_from.is_some() {
+                let hint =
+                    "set `restore-from`, `backup-key` and `take-over` in /etc/larder/larder.toml instead";
+                return Err(Error::invalid("--service cannot be used with --restore-from").with_hint(hint));
             }
-            return service::hand_over(context, self.server.listen, self.server.notify.as_deref())
-                .map(|()| ExitCode::SUCCESS);
+            return service::hand_over(context, &self.server).map(|()| ExitCode::SUCCESS);
         }
         if self.no_mount {
             return serve(context, &self.server, None);

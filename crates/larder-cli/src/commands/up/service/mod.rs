@@ -1,0 +1,103 @@
+//! `larder up --service`: hands a drive over to the system service.
+//!
+//! `placement` makes the drive available at the service's data directory, `settings` saves options for the
+//! service, and `system` runs the programs that both need.
+
+mod placement;
+mod settings;
+mod system;
+
+use crate::commands::stop::terminate;
+use crate::context::CliContext;
+use crate::systemd::{SERVICE, Unit};
+use crate::target::absolute;
+use larder_core::{Error, Result};
+use larder_daemon::actor::home_directory;
+use larder_daemon::config::SYSTEM_CONFIG_FILE;
+use larder_daemon::config::options::ServerOptions;
+use larder_daemon::config::paths::{SERVICE_DATA, check_service_disk, contains_drive};
+use larder_daemon::control::client;
+use placement::Placement;
+use serde_json::json;
+use std::path::{Path, PathBuf};
+
+/// Gives a drive to the service, saves `options` for it, then starts the service and enables it at boot. If
+/// the service already has that drive, only the options change.
+///
+/// # Errors
+/// `Denied` if not run as root, or if the service could not access a directory; `NotFound` if there is no
+/// drive or no service; `Exists` if the service has another drive with files; `Invalid` if other machines
+/// would lose access; errors from stopping, moving and starting.
+pub fn hand_over(context: &CliContext, options: &ServerOptions) -> Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        return Err(Error::denied("this requires root: run `sudo larder up --service`"));
+    }
+    let service = Unit::System(SERVICE);
+    if !service.exists() {
+        let message = format!("the systemd unit {SERVICE} is not installed");
+        return Err(Error::not_found(message)
+            .with_hint("install the package, or copy the unit as described in the guide"));
+    }
+    let placement = match &context.options.data {
+        Some(data) => Placement::plan(&absolute(data)?, false)?,
+        None => Placement::plan(&default_drive()?, true)?,
+    };
+    let is_new = !contains_drive(&placement.from) && !context.config.should_restore(&options.backup);
+    settings::save(context, options, &placement.from)?;
+    service.control(&["stop"])?;
+    stop(context, &placement.from)?;
+    placement.apply()?;
+    service.control(&["enable", "--now"])?;
+
+    let data = placement.to.display().to_string();
+    let url = service_url(context).unwrap_or_else(|| "127.0.0.1:4918".to_owned());
+    let mut lines = Vec::new();
+    if is_new {
+        lines.push(format!("The service now runs a new drive in {data}."));
+        lines.push("Login    run `sudo larder user password admin` to get a password for admin".to_owned());
+    } else {
+        lines.push(format!(
+            "The service now runs the drive from {data}, with all its files, users and passwords."
+        ));
+    }
+    if options.backup.backup.is_some() {
+        lines.push(format!(
+            "Key      run `sudo cat {SERVICE_DATA}/copy-key`, and store the key somewhere safe"
+        ));
+        lines.push("         Without it, nobody can restore the backup.".to_owned());
+    }
+    lines.push(format!("Next     run `larder mount {url}` to see your files in ~/Shared"));
+    lines.push(format!(
+        "         check the service with `sudo larder status`; its settings are in {SYSTEM_CONFIG_FILE}"
+    ));
+    context.print(&lines.join("\n"), &json!({ "data": data, "was": placement.from.display().to_string() }));
+    Ok(())
+}
+
+/// Returns the running service's URL for this machine, which stays the same when the network changes.
+fn service_url(context: &CliContext) -> Option<String> {
+    let store = context.store_in(Some(SERVICE_DATA.into())).ok()?;
+    client::status(&store).ok()??.local_url
+}
+
+/// Returns the data directory of the user who runs sudo, or the service's if only that has a drive.
+#[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
+fn default_drive() -> Result<PathBuf> {
+    let user = std::env::var("SUDO_USER").unwrap_or_else(|_| "root".to_owned());
+    let home = home_directory(&user)
+        .ok_or_else(|| Error::not_found(format!("user {user} has no home directory")))?;
+    let own = home.join(".local/share/larder");
+    if contains_drive(&own) {
+        return Ok(own);
+    }
+    let service_data = Path::new(SERVICE_DATA);
+    check_service_disk(service_data)?;
+    Ok(if contains_drive(service_data) { service_data.to_owned() } else { own })
+}
+
+/// Stops the process that has the drive open, and waits until all its data is durable.
+fn stop(context: &CliContext, data: &Path) -> Result<()> {
+    let store = context.store_in(Some(data.to_path_buf()))?;
+    let Some(status) = client::status(&store)? else { return client::wait_for_exit(&store, None) };
+    terminate(&store, status.pid)
+}

@@ -1,0 +1,269 @@
+//! Makes a drive available at the service's data directory. See decision 0745.
+//!
+//! A drive on another disk stays there, and the data directory becomes a symlink to it. Any other drive moves
+//! into the data directory. Nothing is deleted: an empty drive that the service has created is renamed.
+
+use super::system::{
+    SERVICE_USER, check_reachable, create_on_other_disk, is_on_other_disk, mount_point, run, run_as_service,
+};
+use larder_core::{Error, Result};
+use larder_daemon::config::data_directory::{create_private, has_unrelated_files};
+use larder_daemon::config::paths::{SERVICE_DATA, SERVICE_DISK_DROP_IN, contains_drive};
+use larder_daemon::control::client;
+use larder_daemon::control::status::StatusResponse;
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+/// The name of a drive's copy until it is complete.
+const COPY_NAME: &str = "larder.new";
+
+/// Where a drive is, and where it will be.
+pub struct Placement {
+    /// The drive's directory, without symlinks. It is empty if the service is to create or restore the drive.
+    pub from: PathBuf,
+    /// The directory in which the service will keep the drive.
+    pub to: PathBuf,
+    /// The drop-in that makes the service wait for the drive's disk. `None` for the system disk.
+    drop_in: Option<String>,
+}
+
+impl Placement {
+    /// Decides where the drive in `data` goes. `is_default` means that the user did not name that directory.
+    /// A named directory on another disk is created if necessary.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no drive; `Exists` if other files are in the way; `Denied` if the service could
+    /// not reach the drive; `Invalid` for a path that the service cannot use.
+    pub fn plan(data: &Path, is_default: bool) -> Result<Self> {
+        if !contains_drive(data) {
+            if is_default {
+                return Err(Error::not_found(format!("no drive found in {}", data.display())).with_hint(
+                    "create one on a data disk by adding --data DIR, or on the system disk with `sudo \
+                     systemctl enable --now larder`",
+                ));
+            }
+            create_on_other_disk(data)?;
+            check_no_other_files(data)?;
+        }
+        let from = data.canonicalize().map_err(io_error(data))?;
+        let service_data = Path::new(SERVICE_DATA);
+        let is_current = service_data.canonicalize().is_ok_and(|current| current == from);
+        if !is_current {
+            check_unused(&from)?;
+        }
+        let to = if is_current {
+            from.clone()
+        } else if is_disk_at_service_data() {
+            if !service_data.join(COPY_NAME).exists() {
+                check_no_other_files(service_data)?;
+            }
+            service_data.to_owned()
+        } else if !is_on_other_disk(&from) {
+            service_data.to_owned()
+        } else if is_default && check_reachable(&from).is_err() {
+            // Leave the private home directory, but stay on its disk.
+            unused_name(&mount_point(&from).join("larder"))
+        } else {
+            from.clone()
+        };
+        let mut drop_in = None;
+        if to != service_data || is_disk_at_service_data() {
+            check_reachable(&to)?;
+            drop_in = Some(disk_drop_in(mount_point(&to))?);
+        }
+        Ok(Self { from, to, drop_in })
+    }
+
+    /// Moves or links the drive, and gives it to the service's user. No process may have the drive open.
+    ///
+    /// # Errors
+    /// `Conflict` if the directory has been replaced since it was checked; I/O errors.
+    pub fn apply(&self) -> Result<()> {
+        let service_data = Path::new(SERVICE_DATA);
+        if self.from != self.to {
+            if self.to == service_data && !is_disk_at_service_data() {
+                rename_unused()?;
+            }
+            move_drive(&self.from, &self.to)?;
+        }
+        if self.to == service_data && service_data.is_symlink() {
+            // systemd would give the service ownership of everything under the link's target.
+            rename_unused()?;
+            return Err(replaced_error(&self.from));
+        }
+        if self.to == service_data {
+            // Only root controls this path, in which /var may be a symlink.
+            change_owner(&service_data.canonicalize().map_err(io_error(service_data))?)?;
+        } else {
+            change_owner(&self.to)?;
+        }
+
+        let drop_in = Path::new(SERVICE_DISK_DROP_IN);
+        if let Some(text) = &self.drop_in {
+            run("install", &["-D", "-m", "644", "/dev/null", SERVICE_DISK_DROP_IN])?;
+            fs::write(drop_in, text).map_err(io_error(drop_in))?;
+        } else if drop_in.exists() {
+            fs::remove_file(drop_in).map_err(io_error(drop_in))?;
+        }
+        if self.to != service_data && service_data.canonicalize().ok().as_ref() != Some(&self.to) {
+            rename_unused()?;
+            std::os::unix::fs::symlink(&self.to, service_data).map_err(io_error(service_data))?;
+        }
+        if self.drop_in.is_some() {
+            // Without the link and the drop-in, the service would create a new drive after a power cut.
+            run("sync", &["-f", "/var/lib", SERVICE_DISK_DROP_IN])?;
+        }
+        run("systemctl", &["daemon-reload"]).map(drop)
+    }
+}
+
+/// Returns the drop-in for a drive on the disk that is mounted at `disk`.
+fn disk_drop_in(disk: &Path) -> Result<String> {
+    // These characters have a meaning to systemd or to the shell.
+    let is_special = |c: char| c.is_control() || "\"'`\\$%".contains(c);
+    let Some(disk) = disk.to_str().filter(|disk| !disk.contains(is_special)) else {
+        return Err(Error::invalid(format!("the mount point {} has special characters", disk.display()))
+            .with_hint("mount the disk at a simple path, such as /mnt/data"));
+    };
+    Ok(format!(
+        r#"# Written by `larder up --service`, because the drive is not on the system disk.
+
+[Unit]
+RequiresMountsFor="{disk}"
+
+[Service]
+# systemd must neither create {SERVICE_DATA} nor change the owner of its target.
+StateDirectory=
+# RequiresMountsFor= only covers disks in fstab. For other disks, the service retries until this succeeds.
+ExecStartPre=+/bin/sh -c 'mountpoint -q "{disk}" && test -d {SERVICE_DATA} || \
+    {{ echo "larder: the disk with the drive is not mounted at {disk}"; exit 1; }}'
+"#
+    ))
+}
+
+/// Returns true if a disk is mounted at the service's data directory, which then cannot be renamed.
+fn is_disk_at_service_data() -> bool {
+    let service_data = Path::new(SERVICE_DATA);
+    !service_data.is_symlink() && mount_point(service_data) == service_data
+}
+
+fn check_no_other_files(dir: &Path) -> Result<()> {
+    if has_unrelated_files(dir).map_err(io_error(dir))? {
+        return Err(Error::exists(format!("{} contains other files", dir.display()))
+            .with_hint("the drive needs a directory of its own, such as /mnt/data/larder"));
+    }
+    Ok(())
+}
+
+/// Checks that the drive of the service has no files, so that the drive in `replacement` can take its place.
+fn check_unused(replacement: &Path) -> Result<()> {
+    if replacement.starts_with(SERVICE_DATA) {
+        return Err(Error::invalid(format!("{} is inside {SERVICE_DATA}", replacement.display()))
+            .with_hint("move it, or mount its disk somewhere else, such as /mnt/data"));
+    }
+    if !contains_drive(Path::new(SERVICE_DATA)) {
+        return Ok(());
+    }
+    let binary = std::env::current_exe().map_err(|e| Error::io("locating the larder binary", e))?;
+    let binary = binary.display().to_string();
+    // Run as the service's user, because root refuses to open another user's drive.
+    let status = run_as_service(&[&binary, "status", "--json", "--data", SERVICE_DATA])?;
+    let status = serde_json::from_slice(&status).map_err(|e| Error::internal("status").with_source(e))?;
+    let StatusResponse { nodes, .. } = client::decode(&status)?;
+    // The root folder counts as one node.
+    if nodes <= 1 {
+        return Ok(());
+    }
+    let message = format!("the service already has a drive with files, in {SERVICE_DATA}");
+    Err(Error::exists(message)
+        .with_hint("mount that drive with `larder mount 127.0.0.1:4918`, and copy the files over"))
+}
+
+/// Gives `dir` and its contents to the service's user. The drive's previous owner could replace any part of
+/// the path with a symlink, so this works on the open directory.
+fn change_owner(dir: &Path) -> Result<()> {
+    let handle = File::open(dir).map_err(io_error(dir))?;
+    let handle_path = format!("/proc/{}/fd/{}", std::process::id(), handle.as_raw_fd());
+    if fs::read_link(&handle_path).map_err(io_error(dir))? != dir {
+        return Err(replaced_error(dir));
+    }
+    let contents = format!("{handle_path}/.");
+    check_no_other_files(Path::new(&contents))?;
+    run("chown", &["-R", &format!("{SERVICE_USER}:"), &contents]).map(drop).map_err(|error| {
+        error.context(dir.display()).with_hint("the drive needs a writable Linux file system, such as ext4")
+    })
+}
+
+fn replaced_error(dir: &Path) -> Error {
+    Error::conflict(format!("{} was replaced by a symlink", dir.display()))
+}
+
+/// Moves the service's unused drive, or its link to a drive, out of the way.
+fn rename_unused() -> Result<()> {
+    let service_data = Path::new(SERVICE_DATA);
+    match fs::rename(service_data, unused_name(&service_data.with_extension("unused"))) {
+        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(Error::io(SERVICE_DATA, e)),
+        _ => Ok(()),
+    }
+}
+
+/// Returns `path`, with a number appended if it exists.
+fn unused_name(path: &Path) -> PathBuf {
+    let numbered = (2..u32::MAX).map(|number| PathBuf::from(format!("{}-{number}", path.display())));
+    let mut names = std::iter::once(path.to_owned()).chain(numbered);
+    names.find(|name| name.symlink_metadata().is_err()).expect("some number is unused")
+}
+
+/// Moves a drive. Across file systems, the original is only removed once the copy is complete and durable.
+fn move_drive(from: &Path, to: &Path) -> Result<()> {
+    let is_mount_point = to.exists();
+    match fs::rename(from, to) {
+        Err(e) if is_mount_point || e.kind() == io::ErrorKind::CrossesDevices => {}
+        moved => return moved.map_err(|e| Error::io(format!("move {}", from.display()), e)),
+    }
+    if is_mount_point {
+        fs::set_permissions(to, Permissions::from_mode(0o700)).map_err(io_error(to))?;
+    }
+    let temp = if is_mount_point { to.join(COPY_NAME) } else { to.with_file_name(COPY_NAME) };
+    // An interrupted copy may have left files that the drive has deleted since.
+    let _ = fs::remove_dir_all(&temp);
+    let temp_name = temp.display().to_string();
+    if let Err(error) = run("cp", &["-a", "--sparse=always", "-T", &from.to_string_lossy(), &temp_name]) {
+        let _ = fs::remove_dir_all(&temp);
+        return Err(error.with_hint(format!("the drive is stopped, and still in {}", from.display())));
+    }
+    if temp.is_symlink() {
+        fs::remove_file(&temp).map_err(io_error(&temp))?;
+        return Err(replaced_error(from));
+    }
+    run("sync", &["-f", &temp_name])?;
+    if is_mount_point {
+        move_entries(to, &unused_name(&to.join("unused")))?;
+        move_entries(&temp, to)?;
+        fs::remove_dir_all(&temp).map_err(io_error(&temp))?;
+    } else {
+        fs::rename(&temp, to).map_err(io_error(&temp))?;
+    }
+    run("sync", &["-f", &to.to_string_lossy()])?;
+    fs::remove_dir_all(from).map_err(|e| Error::io(format!("remove {}", from.display()), e))
+}
+
+/// Moves the files of a drive from `from` to `to`, on the same file system.
+fn move_entries(from: &Path, to: &Path) -> Result<()> {
+    for entry in fs::read_dir(from).map_err(io_error(from))? {
+        let entry = entry.map_err(io_error(from))?;
+        if entry.file_name() != "lost+found" && entry.file_name() != COPY_NAME && entry.path() != to {
+            create_private(to)?;
+            fs::rename(entry.path(), to.join(entry.file_name())).map_err(io_error(from))?;
+        }
+    }
+    Ok(())
+}
+
+fn io_error(path: &Path) -> impl FnOnce(io::Error) -> Error {
+    let path = path.display().to_string();
+    move |error| Error::io(path, error)
+}
