@@ -5,6 +5,7 @@ mod adopt_drive;
 mod clean_root;
 mod container;
 mod deb;
+mod real_systemd;
 mod service;
 
 use crate::support;
