@@ -7,8 +7,8 @@ use std::sync::Arc;
 /// The settings that a user can change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogSettings {
-    /// Maximum length of a segment in bytes. On a small file system the limit is a sixteenth of its size, so
-    /// that there is space to compact a segment even when little is free.
+    /// Maximum length of a segment in bytes. On a small file system the limit is at most a sixteenth of its
+    /// size, so that there is space to compact a segment even when little is free.
     pub segment_bytes: u32,
     /// Memory size of the memtable that triggers a checkpoint, in bytes. A second memtable of this size takes
     /// writes during the checkpoint.
@@ -31,9 +31,22 @@ pub struct LogSettings {
 const SEGMENT_DISK_DIVISOR: u64 = 16;
 /// The minimum segment size on a small file system. Shorter segments would cost too many open files.
 const MIN_SEGMENT_BYTES: u64 = 4 << 20;
+/// A segment and the reserve are each limited to the size of the file system divided by this, so that a disk
+/// that is 90% full still accepts files.
+const HEADROOM_DISK_DIVISOR: u64 = 64;
+/// The limit from [`HEADROOM_DISK_DIVISOR`] is never less than this, because checkpoints need space too.
+const MIN_HEADROOM_BYTES: u64 = 20 << 20;
 
 impl LogSettings {
     /// Returns these settings, adapted to a file system of `disk_bytes`.
+    pub(crate) fn for_file_system(self, disk_bytes: u64) -> Self {
+        let max_bytes = (disk_bytes / HEADROOM_DISK_DIVISOR).max(MIN_HEADROOM_BYTES);
+        let segment_bytes = self.segment_bytes.min(u32::try_from(max_bytes).unwrap_or(u32::MAX));
+        let reserve_bytes = self.reserve_bytes.min(max_bytes);
+        Self { segment_bytes, reserve_bytes, ..self }.for_disk_size(disk_bytes)
+    }
+
+    /// Returns these settings, adapted to a log that may take up `disk_bytes`.
     pub(crate) fn for_disk_size(self, disk_bytes: u64) -> Self {
         let max_bytes = (disk_bytes / SEGMENT_DISK_DIVISOR).max(MIN_SEGMENT_BYTES);
         let max_bytes = u32::try_from(max_bytes).unwrap_or(u32::MAX);

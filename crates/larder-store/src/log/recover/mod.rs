@@ -56,7 +56,7 @@ pub(crate) fn recover(
     let disk = Arc::new(disk);
     let codec = Codec::new(deps.key.as_ref());
     let (mut superblock, same_boot) = load_superblock(&disk, deps, &codec, settings.is_cache)?;
-    let settings = settings.for_disk_size(disk.free_bytes()?.1);
+    let settings = settings.for_file_system(disk.free_bytes()?.1);
     let reserve = Reserve::open(disk.clone(), &settings)?;
     let format = Format { store_id: superblock.store_id };
     // Segments that are finished in the backup were already durable, so any damage in them cannot be due to a
