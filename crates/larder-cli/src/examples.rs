@@ -21,6 +21,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("Show whether a file is on this device", "larder status ~/Shared/home/trip.mkv"),
     ("Find out why mounting fails", "larder doctor"),
     ("Upload a file to a folder of the photos project", "larder copy trip.mkv photos/2026"),
+    ("Move a folder into the drive", "larder copy --move /srv/photos home"),
     ("Download a folder", "larder copy photos/2026 ~/Pictures"),
     ("Print a code and a link, and wait for the receiver", "larder send trip.mkv"),
     ("Receive files into ~/Downloads", "larder receive CODE ~/Downloads"),

@@ -2,6 +2,7 @@
 
 mod clients;
 mod folders;
+mod moving;
 
 use crate::support::http::JSON;
 use crate::support::process::{self, RunningProcess};

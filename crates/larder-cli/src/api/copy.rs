@@ -2,6 +2,7 @@
 
 use super::access::ProjectAccess;
 use super::api_server::ServerOption;
+use super::move_guard::MoveGuard;
 use super::upload::UnfinishedUploads;
 use crate::context::CliContext;
 use crate::escape;
@@ -35,6 +36,9 @@ pub struct CopyArgs {
     /// project path such as photos/2026. Downloads go to the current directory by default
     #[arg(value_name = "PATH", required = true, conflicts_with_all = ["list", "cancel"])]
     paths: Vec<String>,
+    /// Delete each local file once it is stored and verified. Never replaces a different file in the project
+    #[arg(long = "move", conflicts_with_all = ["list", "cancel"])]
+    is_move: bool,
     /// Download priority, from 1 (lowest) to 10 (highest). A higher priority uses more connections
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=10))]
     priority: u8,
@@ -65,11 +69,18 @@ impl CopyArgs {
             [only] => (&current_dir, std::slice::from_ref(only)),
             paths => paths.split_last().expect("clap requires a path"),
         };
+        if self.is_move && is_local_path(to) {
+            return Err(Error::invalid("--move only moves local files into a project")
+                .with_hint("name a project as the destination: `larder copy --move Photos home`"));
+        }
         let output = Output { context, bar: Bar::default(), has_skipped: AtomicBool::new(false) };
         let deps = TransferDeps { report: &|progress| output.bar.show(progress), tick, jitter };
         let outcome = match direction(from, to, &|path| path.symlink_metadata().is_ok()) {
-            Direction::Upload => self.upload(from, to, &output, deps),
-            Direction::Download => from.iter().try_for_each(|from| self.download(from, to, &output, deps)),
+            Direction::Download if !self.is_move => {
+                from.iter().try_for_each(|from| self.download(from, to, &output, deps))
+            }
+            // When a move is resumed, some of its sources no longer exist.
+            Direction::Upload | Direction::Download => self.upload(from, to, &output, deps),
         };
         output.bar.clear();
         outcome?;
@@ -90,15 +101,29 @@ impl CopyArgs {
                 let file = file.display().to_string();
                 let path = path.to_text();
                 let path = path.trim_start_matches('/');
-                let value = json!({ "file": file, "project": project, "path": path, "version": version });
-                output.copied(&format!("Uploaded {file} to {project}/{path}"), &value);
+                let mut value = json!({ "file": file, "project": project, "path": path, "version": version });
+                if self.is_move {
+                    value["moved"] = true.into();
+                }
+                let verb = if self.is_move { "Moved" } else { "Uploaded" };
+                output.copied(&format!("{verb} {file} to {project}/{path}"), &value);
             }
             UploadEvent::Skipped(file, error) => output.skipped(&file.display().to_string(), &error),
         };
         let sources: Vec<PathBuf> = from.iter().map(PathBuf::from).collect();
         let upload_deps = UploadDeps { origin, ids, clock: Clock::system(), random: random::fill, on_event };
         let folder = DrivePath::from_text(&to.path)?;
-        upload(&Upload::new(upload_deps, &sources, &folder)?, self.wait, deps)
+        if !self.is_move {
+            return upload(&Upload::new(upload_deps, &sources, &folder)?, self.wait, deps);
+        }
+        let guard = MoveGuard::new(output.context)?;
+        let files = Upload::new_move(upload_deps, &sources, &folder, &|path| guard.check(path))?;
+        upload(&files, self.wait, deps).map_err(|error| match error.kind() {
+            ErrorKind::NoSpace => error.with_hint(
+                "the remaining files are still in place; make room for the largest, and try again",
+            ),
+            _ => error,
+        })
     }
 
     /// Downloads a file or folder. `to` is either the destination path or its parent folder.

@@ -8,6 +8,7 @@ pub mod audit;
 pub mod copy;
 pub mod invite;
 mod member;
+mod move_guard;
 pub mod password;
 pub mod project;
 pub mod rooms;

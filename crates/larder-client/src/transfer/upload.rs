@@ -13,8 +13,9 @@ use larder_sync::folder::Upload;
 /// from [`Upload::run`].
 pub fn upload(upload: &Upload<'_>, wait_forever: bool, deps: TransferDeps<'_>) -> Result<()> {
     let total = upload.total_bytes();
+    let step = if upload.is_move() { "Moving" } else { "Uploading" };
     let report = |done: u64| {
-        (deps.report)(&TaskProgress { step: "Uploading".into(), done: done.min(total), total, bytes: true });
+        (deps.report)(&TaskProgress { step: step.into(), done: done.min(total), total, bytes: true });
     };
     let mut deadline = RetryDeadline::new(wait_forever);
     deadline.record_progress();

@@ -40,16 +40,24 @@ pub fn record_folder(data: &Path, dir: &Path) -> Result<()> {
 
 /// Returns the data directory and local folder of every running publication.
 pub fn running() -> Vec<(PathBuf, PathBuf)> {
+    recorded().into_iter().filter(|(data, _)| server::connect(data).is_ok()).collect()
+}
+
+/// Like [`running`], but includes the publications that have stopped.
+pub fn recorded() -> Vec<(PathBuf, PathBuf)> {
     let entries = paths::published_data().and_then(|folder| std::fs::read_dir(folder).ok());
-    let running = |data: PathBuf| published_folder(&data).map(|dir| (data, dir));
-    entries.into_iter().flatten().flatten().filter_map(|entry| running(entry.path())).collect()
+    let read = |data: PathBuf| recorded_folder(&data).map(|dir| (data, dir));
+    entries.into_iter().flatten().flatten().filter_map(|entry| read(entry.path())).collect()
 }
 
 /// Returns the local folder that is currently being published from the data directory `data`, if any.
 pub fn published_folder(data: &Path) -> Option<PathBuf> {
+    recorded_folder(data).filter(|_| server::connect(data).is_ok())
+}
+
+fn recorded_folder(data: &Path) -> Option<PathBuf> {
     let PublishedFolder(dir) =
         serde_json::from_slice(&std::fs::read(data.join(PUBLICATION_FILE)).ok()?).ok()?;
-    server::connect(data).ok()?;
     Some(dir)
 }
 

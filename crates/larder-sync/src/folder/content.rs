@@ -229,7 +229,7 @@ fn send(origin: &dyn Origin, chunks: Vec<(ChunkId, Bytes)>, report: &dyn Fn(u64)
 
 /// Returns the chunks in `ids` that the server is missing. `ids` may contain at most
 /// [`MAX_MISSING_QUERY_IDS`] chunks.
-fn missing(origin: &dyn Origin, mut ids: Vec<ChunkId>) -> Result<HashSet<ChunkId>> {
+pub(super) fn missing(origin: &dyn Origin, mut ids: Vec<ChunkId>) -> Result<HashSet<ChunkId>> {
     ids.sort_unstable();
     ids.dedup();
     let missing = if ids.is_empty() { Vec::new() } else { origin.missing(&ids)? };

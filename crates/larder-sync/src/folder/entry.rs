@@ -254,7 +254,7 @@ pub(super) fn set_file_attributes(file: &File, attributes: &Attributes, with_xat
 }
 
 /// Returns the extended attributes in the user namespace, sorted by name.
-fn xattrs(file: &File) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+pub(super) fn xattrs(file: &File) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
     let mut buffer = vec![0; MAX_XATTR_BYTES];
     let length = match fs::flistxattr(file, &mut buffer[..]) {
         // The file system does not support extended attributes.

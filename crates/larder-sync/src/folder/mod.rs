@@ -11,6 +11,7 @@
 //! - `journal` stores the last common state, and `conflicts` records files changed on both sides. `names`
 //!   handles name collisions on case-insensitive or normalizing file systems.
 //! - `tree` lists published folders, and `upload` copies files to the server once, for `larder copy`.
+//!   `originals` verifies and deletes the local files of a move.
 //!
 //! See `docs/design/folder-sync.md` and `docs/decisions/0290-folder-sync-runs-in-rounds.md`.
 
@@ -20,6 +21,7 @@ mod entry;
 mod filter;
 mod journal;
 mod names;
+mod originals;
 mod pair;
 mod preview;
 mod receive;
@@ -41,7 +43,7 @@ pub use conflicts::{FolderConflict, folder_conflicts};
 pub use journal::is_syncing;
 pub use pair::{FolderDeps, FolderSettings};
 pub use remote::list_tree;
-pub use root::TRASH;
+pub use root::{MARKER_FILE, TRASH};
 pub use run::FolderSync;
 pub use summary::SyncSummary;
 pub use times::TIMES_DELAY;

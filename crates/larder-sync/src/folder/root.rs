@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The marker file at the root of a synced folder.
-pub(super) const MARKER_FILE: &str = ".larder-sync";
+pub const MARKER_FILE: &str = ".larder-sync";
 /// The folder for replaced and deleted items, at the root of a synced folder.
 pub const TRASH: &str = ".larder-trash";
 /// The trash subfolder for downloads in progress, which can be resumed.

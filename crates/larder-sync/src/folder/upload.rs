@@ -1,18 +1,19 @@
 //! Copies local files and folders to the server once, with the batches of folder sync but without its state.
 //!
 //! Nothing is recorded on disk. An interrupted upload resumes because the server keeps the chunks that it has
-//! received.
+//! received. A move is an upload that deletes the originals after each batch.
 
-use super::content::{ChunkBatch, ComparedFile};
-use super::entry::EntryStat;
+use super::content::{ChunkBatch, ComparedFile, known_chunks, missing};
+use super::entry::{EntryStat, xattrs};
+use super::originals::{self, Original};
 use super::remote::{list_folder, list_tree, remote_item};
 use super::root::LocalRoot;
 use super::summary::is_server_failure;
 use super::writer::{FOLDER_MODE, ServerWriter, node_name};
 use crate::parallel::{group_by_size, parallel_map};
 use crate::shared_ids::SharedIds;
-use larder_core::{DrivePath, Error, ErrorKind, Node, NodeId, NodeWithXattrs, OutboxStep, Result};
-use larder_device_proto::{MAX_PUSH_ENTRIES, Origin, RemoteChange};
+use larder_core::{Attrs, DrivePath, Error, ErrorKind, Node, NodeId, NodeWithXattrs, OutboxStep, Result};
+use larder_device_proto::{MAX_MISSING_QUERY_IDS, MAX_PUSH_ENTRIES, MAX_UPLOAD_BYTES, Origin, RemoteChange};
 use larder_drive::Clock;
 use larder_policy::folder_sync::path::{join, name, parent};
 use larder_policy::folder_sync::{Attributes, ChangeToken, Item, ItemContent, ItemId, TreePath};
@@ -34,10 +35,13 @@ const EXECUTABLE: u16 = 0o111;
 /// The nodes on the server that an upload may touch, by their path in the project.
 type RemoteNodes = HashMap<TreePath, NodeWithXattrs>;
 
+/// Rejects the absolute paths that a move must leave alone.
+type MoveCheck<'a> = &'a dyn Fn(&Path) -> Result<()>;
+
 /// An event of an [`Upload`]. Each file is reported once, as uploaded or as skipped.
 #[derive(Debug)]
 pub enum UploadEvent<'a> {
-    /// A file is stored durably on the server.
+    /// A file is stored durably on the server. In a move, the original has been deleted.
     Uploaded {
         /// The local file.
         file: &'a Path,
@@ -46,7 +50,7 @@ pub enum UploadEvent<'a> {
         /// The version of the file on the server, or `None` if another client has already removed it.
         version: Option<u64>,
     },
-    /// A local item was not uploaded. For a folder, this includes everything in it.
+    /// A local item was not uploaded, or not moved. For a folder, this includes everything in it.
     Skipped(&'a Path, Error),
 }
 
@@ -72,15 +76,21 @@ struct Source {
     /// The absolute path, without symlinks.
     absolute: Vec<u8>,
     stat: EntryStat,
+    /// The content that this move has committed, and may replace if the file has changed since.
+    committed: Option<ItemContent>,
 }
 
 impl Source {
+    fn size_bytes(&self) -> u64 {
+        self.stat.change_token.size_bytes
+    }
+
     fn is_folder(&self) -> bool {
         self.stat.kind == FileType::Directory
     }
 }
 
-/// An upload of local files and folders into a folder on the server. Existing files are replaced.
+/// An upload of local files and folders into a folder on the server.
 pub struct Upload<'a> {
     deps: UploadDeps<'a>,
     /// The root of the local file system, because the sources can be anywhere.
@@ -88,6 +98,10 @@ pub struct Upload<'a> {
     to: &'a DrivePath,
     /// All folders, and the files that have not been reported yet, by their path in the project.
     pending: Mutex<BTreeMap<TreePath, Source>>,
+    is_move: bool,
+    /// The folders that a move deletes at the end, parents first, with their path in the project. Unlike in
+    /// `pending`, several folders can have the same path.
+    moved_folders: Vec<(TreePath, Source)>,
     ids: Mutex<Range<u64>>,
     total_bytes: u64,
     sent_bytes: AtomicU64,
@@ -95,38 +109,79 @@ pub struct Upload<'a> {
 
 impl<'a> Upload<'a> {
     /// Lists `sources` recursively, and reports the items that cannot be uploaded. Symlinks are followed only
-    /// if they are named in `sources`.
+    /// if they are named in `sources`. Existing files are replaced.
     ///
     /// # Errors
     /// `NotFound` or another I/O error if one of `sources` is inaccessible.
     pub fn new(deps: UploadDeps<'a>, sources: &[PathBuf], to: &'a DrivePath) -> Result<Self> {
+        Self::list(deps, sources, to, None)
+    }
+
+    /// Like [`Upload::new`], but deletes each file once the server has stored it durably and has returned the
+    /// same bytes. Symlinks and extended attributes are moved too, and existing files are never replaced.
+    ///
+    /// An item is skipped if `check` rejects its absolute path or one of its parents. Missing sources are
+    /// skipped too, because an interrupted run may have moved them.
+    ///
+    /// # Errors
+    /// An I/O error if the root directory cannot be opened.
+    pub fn new_move(
+        deps: UploadDeps<'a>,
+        sources: &[PathBuf],
+        to: &'a DrivePath,
+        check: MoveCheck<'_>,
+    ) -> Result<Self> {
+        Self::list(deps, sources, to, Some(check))
+    }
+
+    fn list(
+        deps: UploadDeps<'a>,
+        sources: &[PathBuf],
+        to: &'a DrivePath,
+        check: Option<MoveCheck<'_>>,
+    ) -> Result<Self> {
         let root = LocalRoot::open(Path::new("/"), String::new(), Arc::default())?;
+        let is_move = check.is_some();
         let mut found = Vec::new();
         for shown in sources.iter().rev() {
-            let real = shown.canonicalize().map_err(|e| Error::io(shown.display().to_string(), e))?;
-            // `.` and `..` have no name of their own.
-            let name = shown.file_name().or(real.file_name());
-            let name =
-                name.ok_or_else(|| Error::invalid("cannot upload /: name the folders in it instead"))?;
-            let path = join(&tree_path(to), name.as_bytes());
-            found.push((path, shown.clone(), real.as_os_str().as_bytes().to_vec()));
+            match resolve(shown, to, check) {
+                Ok((path, absolute)) => found.push((path, shown.clone(), absolute, None)),
+                Err(error) if is_move => (deps.on_event)(UploadEvent::Skipped(shown, error)),
+                Err(error) => return Err(error),
+            }
         }
         let mut pending: BTreeMap<TreePath, Source> = BTreeMap::new();
-        while let Some((path, shown, absolute)) = found.pop() {
-            match inspect(&root, &absolute, pending.get(&path)) {
+        let mut moved_folders = Vec::new();
+        while let Some((path, shown, absolute, parent_mount)) = found.pop() {
+            let checked = check.map_or(Ok(()), |check| check(Path::new(OsStr::from_bytes(&absolute))));
+            match checked.and_then(|()| inspect(&root, &absolute, pending.get(&path), is_move)) {
+                Ok((stat, _)) if is_move && parent_mount.is_some_and(|id: u64| id != stat.mount_id) => {
+                    let error = Error::unsupported("another file system is mounted here");
+                    (deps.on_event)(UploadEvent::Skipped(&shown, error));
+                }
                 Ok((stat, names)) => {
                     for name in names {
                         let shown = shown.join(OsStr::from_bytes(&name));
-                        found.push((join(&path, &name), shown, join(&absolute, &name)));
+                        found.push((join(&path, &name), shown, join(&absolute, &name), Some(stat.mount_id)));
                     }
-                    pending.insert(path, Source { shown, absolute, stat });
+                    let source = Source { shown, absolute, stat, committed: None };
+                    if is_move && source.is_folder() {
+                        moved_folders.push((path.clone(), source.clone()));
+                    }
+                    pending.insert(path, source);
                 }
                 Err(error) => (deps.on_event)(UploadEvent::Skipped(&shown, error)),
             }
         }
         let total_bytes = size_bytes(&pending);
+        let pending = Mutex::new(pending);
         let ids = Mutex::new(0..0);
-        Ok(Self { deps, root, to, pending: Mutex::new(pending), ids, total_bytes, sent_bytes: 0.into() })
+        Ok(Self { deps, root, to, pending, is_move, moved_folders, ids, total_bytes, sent_bytes: 0.into() })
+    }
+
+    /// Returns true if the originals are deleted.
+    pub fn is_move(&self) -> bool {
+        self.is_move
     }
 
     /// Returns the total size of the files.
@@ -148,6 +203,9 @@ impl<'a> Upload<'a> {
     pub fn run(&self, report: &(dyn Fn(u64) + Sync)) -> Result<()> {
         for number in 1..=MAX_ROUNDS {
             let sources = self.pending.lock().clone();
+            if sources.is_empty() {
+                break;
+            }
             let done_bytes = AtomicU64::new(self.total_bytes - size_bytes(&sources));
             let advance =
                 |bytes| report(done_bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes));
@@ -166,7 +224,8 @@ impl<'a> Upload<'a> {
             round.writer.reserve_id()?;
             round.make_folders(&sources)?;
             round.send_files(&sources, &advance)?;
-            if round.retries.into_inner() == 0 {
+            if round.retries.load(Ordering::Relaxed) == 0 {
+                round.delete_folders();
                 break;
             }
         }
@@ -249,7 +308,14 @@ impl UploadRound<'_> {
                 (None, None, _) => {}
                 (None, _, Err(error)) => self.fail(&path, error)?,
                 (None, Some(parent), Ok(name)) => {
-                    let attributes = Attributes { mode, mtime: self.writer.now, xattrs: Vec::new() };
+                    let xattrs = match sources.get(&path).map(|source| self.xattrs(source)).transpose() {
+                        Ok(xattrs) => xattrs.unwrap_or_default(),
+                        Err(error) => {
+                            self.fail(&path, error)?;
+                            continue;
+                        }
+                    };
+                    let attributes = Attributes { mode, mtime: self.writer.now, xattrs };
                     let item = new_item(ItemContent::Folder, attributes);
                     let (id, step) = self.writer.create((*parent, name), &item)?;
                     entries.push(self.writer.entry(vec![step]));
@@ -273,26 +339,94 @@ impl UploadRound<'_> {
         let files = sources
             .iter()
             .filter(|(path, source)| !source.is_folder() && self.folders.contains_key(parent(path)));
-        let size = |(_, source): &(&TreePath, &Source)| source.stat.change_token.size_bytes;
+        if self.upload.is_move {
+            // Each byte is counted twice: when it is sent, and when it is read back.
+            return self.move_files(files.collect(), &|bytes| advance(bytes / 2));
+        }
         let active = AtomicUsize::new(0);
-        let send = |group| {
-            std::thread::scope(|scope| {
-                let mut chunks = ChunkBatch::new(scope, self.writer.origin, &active, advance);
-                let sent = self.send_group(group, &mut chunks);
-                self.upload.sent_bytes.fetch_add(chunks.sent_bytes, Ordering::Relaxed);
-                sent
-            })
-        };
-        parallel_map(group_by_size(files.collect(), size, MAX_PUSH_ENTRIES), send).map(drop)
+        let groups = group_by_size(files.collect(), |(_, source)| source.size_bytes(), MAX_PUSH_ENTRIES);
+        parallel_map(groups, |group| self.send_group(&group, &active, advance)).map(drop)
     }
 
-    fn send_group(&self, files: Vec<(&TreePath, &Source)>, chunks: &mut ChunkBatch<'_, '_>) -> Result<()> {
+    /// Moves one group at a time, so that only one group takes up space twice.
+    fn move_files(&self, mut files: Vec<(&TreePath, &Source)>, advance: &(dyn Fn(u64) + Sync)) -> Result<()> {
+        self.check_not_published(&files)?;
+        // Large files go last, so that a file that does not fit holds up no smaller ones. Hard links stay
+        // together, because only the last link frees any space.
+        let order = |source: &Source| {
+            let inode = source.stat.is_linked.then_some(source.stat.change_token.id.number);
+            (source.size_bytes().max(MAX_UPLOAD_BYTES as u64), inode)
+        };
+        files.sort_by_key(|(_, source)| order(source));
+        let mut groups = group_by_size(files, |(_, source)| source.size_bytes(), MAX_PUSH_ENTRIES);
+        groups.sort_by_key(|group| (order(group[0].1), group[0].0));
+        let active = AtomicUsize::new(0);
+        for mut group in groups {
+            let (_, first) = group[0];
+            match self.send_group(&group, &active, advance) {
+                Err(error) if error.kind() == ErrorKind::NoSpace => {
+                    // Btrfs, XFS and ZFS release the space of deleted files with a delay.
+                    if let Ok(folder) = std::fs::File::open(OsStr::from_bytes(parent(&first.absolute))) {
+                        let _ = rustix::fs::syncfs(folder);
+                    }
+                    group.retain(|(path, _)| self.upload.pending.lock().contains_key(*path));
+                    let sent = self.send_group(&group, &active, &|_| {});
+                    sent.map_err(|error| error.context(first.shown.display()))?;
+                }
+                sent => sent?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a device hosts the files at the destination. It may be publishing the originals, and would
+    /// then remove each file from the project as soon as its original is deleted.
+    fn check_not_published(&self, files: &[(&TreePath, &Source)]) -> Result<()> {
+        let origin = self.writer.origin;
+        for batch in files.chunks(MAX_MISSING_QUERY_IDS) {
+            let mut samples = HashMap::new();
+            for (path, _) in batch {
+                let remote = self.remote.get(*path).and_then(|found| remote_item(found, false));
+                let last_chunk = known_chunks(origin, remote.as_ref())?.ids().last();
+                samples.extend(last_chunk.map(|id| (id, &path[..])));
+            }
+            let absent = missing(origin, samples.keys().copied().collect())?;
+            let Some(path) = absent.iter().find_map(|id| samples.get(id)) else { continue };
+            let path = DrivePath::parse(*path)?;
+            if let Some(host) = origin.host_names(&path).first() {
+                return Err(Error::conflict(format!("{path} is in a published folder of {host}"))
+                    .with_hint("choose another destination"));
+            }
+        }
+        Ok(())
+    }
+
+    fn send_group(
+        &self,
+        files: &[(&TreePath, &Source)],
+        active: &AtomicUsize,
+        advance: &(dyn Fn(u64) + Sync),
+    ) -> Result<()> {
+        std::thread::scope(|scope| {
+            let mut chunks = ChunkBatch::new(scope, self.writer.origin, active, advance);
+            let sent = self.commit_group(files, &mut chunks, advance);
+            self.upload.sent_bytes.fetch_add(chunks.sent_bytes, Ordering::Relaxed);
+            sent
+        })
+    }
+
+    fn commit_group(
+        &self,
+        files: &[(&TreePath, &Source)],
+        chunks: &mut ChunkBatch<'_, '_>,
+        advance: &(dyn Fn(u64) + Sync),
+    ) -> Result<()> {
         let mut changed = Vec::new();
         let mut entries = Vec::new();
         for (path, source) in files {
             match self.prepare(path, source, chunks) {
-                Ok((node, steps)) => {
-                    changed.push((path, node));
+                Ok((original, steps)) => {
+                    changed.push(original);
                     entries.push(self.writer.entry(steps));
                 }
                 Err(error) => self.fail(path, error)?,
@@ -306,48 +440,151 @@ impl UploadRound<'_> {
             }
         })?;
         let mut result = Ok(());
-        for ((path, node), outcome) in changed.into_iter().zip(outcomes) {
+        let mut committed = Vec::new();
+        for (original, outcome) in changed.into_iter().zip(outcomes) {
+            let path = original.path;
             let reported = match outcome {
-                Ok(()) => self.succeed(path, versions.get(&node).copied()),
+                Ok(()) if self.upload.is_move => {
+                    if let Some(source) = self.upload.pending.lock().get_mut(path) {
+                        source.committed = Some(original.content.clone());
+                    }
+                    committed.push(original);
+                    Ok(())
+                }
+                Ok(()) => self.succeed(path, versions.get(&original.node).copied()),
                 Err(error) => self.fail(path, error),
             };
             result = result.and(reported);
         }
-        result
+        result.and(self.delete_originals(&mut committed, &versions, advance))
     }
 
-    /// Reads a file and queues its chunks. Returns its node, and the steps to commit.
-    fn prepare(
+    /// Verifies the committed files of a move, and deletes their originals.
+    fn delete_originals(
         &self,
-        path: &[u8],
-        source: &Source,
+        files: &mut [Original<'_>],
+        versions: &HashMap<NodeId, u64>,
+        advance: &(dyn Fn(u64) + Sync),
+    ) -> Result<()> {
+        let origin = self.writer.origin;
+        let root = &self.upload.root;
+        let mut has_checked_copy = false;
+        for (index, is_equal) in originals::read_back(origin, root, files, advance)?.into_iter().enumerate() {
+            let Original { path, node, .. } = files[index];
+            let version = versions.get(&node).copied();
+            let deleted = if is_equal && version.is_some() {
+                originals::delete(root, files, index)
+            } else {
+                Err(Error::conflict("its copy failed verification; run `larder admin scrub` on the server"))
+            };
+            if let Err(error) = deleted {
+                self.fail(path, error)?;
+                continue;
+            }
+            self.succeed(path, version)?;
+            // If the server already had the file, the source may be the destination itself, mounted over
+            // WebDAV or SMB. Stop before a second file ends up in the trash.
+            if !has_checked_copy && self.remote.contains_key(path) {
+                has_checked_copy = true;
+                if origin.lookup(self.folders[parent(path)], &node_name(path)?)?.is_none() {
+                    let path = String::from_utf8_lossy(path);
+                    let message = format!("deleting the original also deleted {path} on the server");
+                    return Err(Error::conflict(message).with_hint(
+                        "the source seems to be a mount of the destination; restore the file from the trash",
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the emptied folders of a move, and reports the named folders that still contain something.
+    fn delete_folders(&self) {
+        let Upload { root, to, moved_folders, deps, .. } = self.upload;
+        let destination = tree_path(to);
+        for (path, source) in moved_folders.iter().rev().filter(|(path, _)| self.folders.contains_key(path)) {
+            // `.` stays. So does a mount point, or a folder in a read-only parent.
+            if source.shown.file_name().is_some() {
+                let _ = root.entry(&source.absolute).and_then(|entry| entry.remove_folder());
+            }
+            let is_named = parent(path) == destination;
+            if is_named && root.names(&source.absolute).is_ok_and(|(_, names)| !names.is_empty()) {
+                let error = Error::conflict("the folder still contains items that were not moved");
+                (deps.on_event)(UploadEvent::Skipped(&source.shown, error));
+            }
+        }
+    }
+
+    /// Returns the extended attributes to upload with a file or folder.
+    fn xattrs(&self, source: &Source) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        if !self.upload.is_move {
+            return Ok(Vec::new());
+        }
+        let read = self.upload.root.entry(&source.absolute).and_then(|entry| xattrs(&entry.open()?));
+        read.map_err(|e| LocalRoot::io_error(&source.absolute, e))
+    }
+
+    /// Reads a file or symlink and queues its chunks. Also returns the steps to commit.
+    fn prepare<'s>(
+        &self,
+        path: &'s [u8],
+        source: &'s Source,
         chunks: &mut ChunkBatch<'_, '_>,
-    ) -> Result<(NodeId, Vec<OutboxStep>)> {
+    ) -> Result<(Original<'s>, Vec<OutboxStep>)> {
+        let Upload { ref root, is_move, .. } = *self.upload;
+        let absolute = &source.absolute[..];
         let at = (self.folders[parent(path)], node_name(path)?);
+        // The listing may be hours old.
+        let (stat, _) = inspect(root, absolute, None, is_move)?;
+        let io_error = |e| LocalRoot::io_error(absolute, e);
+        let entry = root.entry(absolute).map_err(io_error)?;
+        let local = entry.item(&stat, false).map_err(io_error)?.map(|item| item.content);
+        let symlink = local.filter(|content| matches!(content, ItemContent::Symlink(_)));
         let existing = self.remote.get(path);
-        if existing.is_some_and(|found| !found.node.is_file()) {
+        if symlink.is_none() && existing.is_some_and(|found| !found.node.is_file()) {
             return Err(Error::unsupported("it is not a regular file on the server"));
         }
         let remote = existing.and_then(|found| remote_item(found, false));
-        let root = &self.upload.root;
-        // The listing may be hours old.
-        let (stat, _) = inspect(root, &source.absolute, None)?;
-        let file = ComparedFile { root, path: &source.absolute, change_token: stat.change_token };
-        let content = chunks.add_file(&file, remote.as_ref())?;
+        let file = ComparedFile { root, path: absolute, change_token: stat.change_token };
+        if is_move {
+            originals::check_deletable(&entry)?;
+            if let Some(remote) = &remote
+                && ![&source.committed, &symlink].iter().any(|own| own.as_ref() == Some(&remote.content))
+                && (symlink.is_some() || !self.has_same_content(&file, remote)?)
+            {
+                return Err(Error::unsupported("a different file with this name is on the server"));
+            }
+        }
         let ChangeToken { mode, mtime, .. } = stat.change_token;
-        let mode = match &remote {
-            Some(old) => (old.attributes.mode & !EXECUTABLE) | (mode & EXECUTABLE),
-            None => new_mode(mode),
+        let item = if let Some(symlink) = symlink {
+            new_item(symlink, Attributes { mode, mtime, xattrs: Vec::new() })
+        } else {
+            let mode = match &remote {
+                Some(old) => (old.attributes.mode & !EXECUTABLE) | (mode & EXECUTABLE),
+                None => new_mode(mode),
+            };
+            let attributes = Attributes { mode, mtime, xattrs: self.xattrs(source)? };
+            new_item(ItemContent::File(chunks.add_file(&file, remote.as_ref())?), attributes)
         };
-        let item =
-            new_item(ItemContent::File(content.clone()), Attributes { mode, mtime, xattrs: Vec::new() });
         let (node, mut steps) = self.writer.replace(at, remote.as_ref(), &item, false)?;
         // Commit an unchanged file too, which adds nothing to its history. Only a commit proves that the file
         // still exists, makes its chunks durable, and makes the server keep a copy of a published file.
         if steps.is_empty() {
-            steps.push(OutboxStep::Content { node, was: Some(content.clone()), head: content, mtime });
+            steps.push(match item.content.clone() {
+                ItemContent::File(head) => OutboxStep::Content { node, was: Some(head.clone()), head, mtime },
+                _ => OutboxStep::Attrs { node, attrs: Attrs { mtime: Some(mtime), ..Attrs::default() } },
+            });
         }
-        Ok((node, steps))
+        Ok((Original { path, absolute, stat, node, content: item.content }, steps))
+    }
+
+    /// Compares a file with the server's version by its hashes, without uploading anything.
+    fn has_same_content(&self, file: &ComparedFile<'_>, remote: &Item) -> Result<bool> {
+        if remote.content.size_bytes() != file.change_token.size_bytes {
+            return Ok(false);
+        }
+        let known = known_chunks(self.writer.origin, Some(remote))?;
+        Ok(remote.content == ItemContent::File(file.read(&known, |_, _| Ok(()))?))
     }
 
     fn succeed(&self, path: &[u8], version: Option<u64>) -> Result<()> {
@@ -379,9 +616,33 @@ impl UploadRound<'_> {
     }
 }
 
+/// Returns the path in the project and the absolute path of a source that the user has named.
+fn resolve(shown: &Path, to: &DrivePath, check: Option<MoveCheck<'_>>) -> Result<(TreePath, Vec<u8>)> {
+    let real = shown.canonicalize().map_err(|e| Error::io(shown.display().to_string(), e))?;
+    // `.` and `..` have no name of their own.
+    let name = shown.file_name().or(real.file_name());
+    let name = name.ok_or_else(|| Error::invalid("cannot upload /: name the folders in it instead"))?;
+    if let Some(check) = check {
+        // It is unclear whether the user wants to delete the link or its target.
+        if shown.is_symlink() {
+            return Err(Error::invalid(format!(
+                "it is a symlink; to move its target, name {}",
+                real.display()
+            )));
+        }
+        real.ancestors().skip(1).try_for_each(check)?;
+    }
+    Ok((join(&tree_path(to), name.as_bytes()), real.as_os_str().as_bytes().to_vec()))
+}
+
 /// Returns the metadata of a local item, and its entries if it is a folder. `rival` is an earlier source with
 /// the same destination.
-fn inspect(root: &LocalRoot, path: &[u8], rival: Option<&Source>) -> Result<(EntryStat, Vec<Vec<u8>>)> {
+fn inspect(
+    root: &LocalRoot,
+    path: &[u8],
+    rival: Option<&Source>,
+    with_symlinks: bool,
+) -> Result<(EntryStat, Vec<Vec<u8>>)> {
     let io_error = |e| LocalRoot::io_error(path, e);
     let stat = root.entry(path).and_then(|entry| entry.stat()).map_err(io_error)?;
     match (stat.kind, rival) {
@@ -390,6 +651,7 @@ fn inspect(root: &LocalRoot, path: &[u8], rival: Option<&Source>) -> Result<(Ent
         }
         (_, Some(rival)) => Err(Error::exists(format!("{} has the same destination", rival.shown.display()))),
         (FileType::RegularFile, None) => Ok((stat, Vec::new())),
+        (FileType::Symlink, None) if with_symlinks => Ok((stat, Vec::new())),
         _ => Err(Error::unsupported("not a regular file or folder")),
     }
 }
@@ -409,5 +671,5 @@ fn tree_path(path: &DrivePath) -> TreePath {
 }
 
 fn size_bytes(sources: &BTreeMap<TreePath, Source>) -> u64 {
-    sources.values().fold(0, |sum, source| sum.saturating_add(source.stat.change_token.size_bytes))
+    sources.values().fold(0, |sum, source| sum.saturating_add(source.size_bytes()))
 }

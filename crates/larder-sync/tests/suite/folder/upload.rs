@@ -1,13 +1,15 @@
-//! Tests one-time uploads of files and folders.
+//! Tests one-time uploads and moves of files and folders.
 
-use super::{Device, REMOTE, counter, devices, node, remote_root, server};
-use larder_core::{DrivePath, Error, ErrorKind, NodeKind};
+use super::{Device, REMOTE, counter, devices, name, node, remote_root, server};
+use larder_core::{ChunkId, DrivePath, Error, ErrorKind, NodeKind};
 use larder_sync::SharedIds;
 use larder_sync::folder::{Upload, UploadDeps, UploadEvent};
 use larder_testkit::{Random, Request};
 use parking_lot::Mutex;
+use rustix::fs::{CWD, Mode, XattrFlags, mkfifoat, setxattr};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+use std::path::Path;
 use std::sync::atomic::Ordering;
 
 /// What an upload has reported.
@@ -22,6 +24,15 @@ struct Outcome {
 
 /// Uploads `sources` into the synced folder, and resumes once after an error.
 fn upload(device: &Device, sources: &[&str]) -> Outcome {
+    transfer(device, sources, false)
+}
+
+/// Like [`upload`], but moves everything except for items named `guarded`.
+fn move_in(device: &Device, sources: &[&str]) -> Outcome {
+    transfer(device, sources, true)
+}
+
+fn transfer(device: &Device, sources: &[&str], is_move: bool) -> Outcome {
     let outcome = Mutex::new(Outcome::default());
     let on_event = &|event: UploadEvent<'_>| match event {
         UploadEvent::Uploaded { version, .. } => outcome.lock().versions.push(version),
@@ -35,7 +46,13 @@ fn upload(device: &Device, sources: &[&str]) -> Outcome {
         UploadDeps { origin: &*device.server, ids, clock: device.clock.clone(), random: counter, on_event };
     let sources: Vec<_> = sources.iter().map(|source| device.path(source)).collect();
     let to = DrivePath::parse(REMOTE).expect("the path is valid");
-    let upload = Upload::new(deps, &sources, &to).expect("the sources exist");
+    let check = |path: &Path| if path.ends_with("guarded") { Err(Error::invalid("guarded")) } else { Ok(()) };
+    let upload = if is_move {
+        Upload::new_move(deps, &sources, &to, &check)
+    } else {
+        Upload::new(deps, &sources, &to)
+    };
+    let upload = upload.expect("the sources exist");
     let errors = (0..2).map_while(|_| upload.run(&|_| {}).err()).map(|error| error.kind()).collect();
     let sent_bytes = upload.sent_bytes();
     outcome.lock().skipped.sort();
@@ -154,4 +171,95 @@ fn viewer_gets_one_error_instead_of_skipped_files() {
     device.server.is_read_only.store(true, Ordering::Relaxed);
     let outcome = upload(&device, &["letter"]);
     assert_eq!((outcome.errors[0], outcome.skipped.len()), (ErrorKind::Denied, 0));
+}
+
+#[test]
+fn move_takes_links_and_xattrs_along_in_batches() {
+    let device = Device::new(&server());
+    for number in 0..300 {
+        device.write(&format!("tree/{}/{number}", number % 30), number.to_string());
+    }
+    for number in 0..5 {
+        let link = device.path(&format!("tree/hard{number}"));
+        fs::hard_link(device.path("tree/7/7"), link).expect("the link is created");
+    }
+    device.write("outside/kept", "kept");
+    device.write("empty", "");
+    symlink("../outside", device.path("tree/link")).expect("the link is created");
+    for path in ["tree", "empty"] {
+        setxattr(device.path(path), "user.tag", b"red", XattrFlags::empty()).expect("the attribute is set");
+    }
+    let outcome = move_in(&device, &["tree", "empty"]);
+    assert_eq!((outcome.versions.len(), outcome.skipped.len()), (307, 0));
+    assert_eq!((device.server.request_count(), device.server.chunks.calls().len()), (5, 2));
+    assert_eq!(Vec::from_iter(device.snapshot().into_keys()), ["outside", "outside/kept"].map(Path::new));
+    let other = download(&device);
+    assert_eq!([other.read("tree/hard4"), other.read("tree/29/299")], ["7", "299"]);
+    assert_eq!(fs::read_link(other.path("tree/link")).expect("it is a link"), Path::new("../outside"));
+    for path in ["tree", "empty"] {
+        let found = device.server.lookup(remote_root(&device.server), &name(path)).expect("it is looked up");
+        assert_eq!(found.expect("it exists").xattrs, [(b"user.tag".to_vec(), b"red".to_vec())]);
+    }
+}
+
+#[test]
+fn move_keeps_and_names_what_it_cannot_take() {
+    let (_, [device, _]) = devices(["tree/same", "tree/other"]);
+    // Only the content differs, and not the size or the time.
+    let file = fs::File::open(device.path("tree/other")).expect("the file opens");
+    let mtime = file.metadata().and_then(|found| found.modified()).expect("the time is read");
+    device.write("tree/other", "TREE/OTHER");
+    file.set_modified(mtime).expect("the time is set");
+    device.write("tree/guarded/file", "");
+    device.write("guarded/file", "");
+    device.write("target", "");
+    symlink("target", device.path("link")).expect("the link is created");
+    mkfifoat(CWD, device.path("tree/fifo"), Mode::RWXU).expect("the pipe is created");
+    let _writer = fs::File::create(device.path("tree/open")).expect("the file is created");
+    let outcome = move_in(&device, &["gone", "guarded/file", "link", "tree"]);
+    let kept = ["guarded/file", "link", "tree", "tree/fifo", "tree/guarded", "tree/open", "tree/other"];
+    assert_eq!(outcome.skipped, [&["gone"], &kept[..]].concat());
+    assert!(kept.iter().all(|path| device.path(path).exists()) && !device.path("tree/same").exists());
+    assert_eq!((outcome.versions.len(), outcome.sent_bytes), (1, 0));
+    assert_eq!(download(&device).read("tree/other"), "tree/other");
+}
+
+#[test]
+fn move_keeps_a_file_that_the_server_does_not_store_itself() {
+    let (server, [device, _]) = devices(["hosted", "stored"]);
+    server.chunk_files.lock().insert(ChunkId::from_body(b"hosted"), node(&server, "hosted").id);
+    assert_eq!(move_in(&device, &["hosted", "stored"]).skipped, ["hosted"]);
+    assert!(device.path("hosted").exists() && !device.path("stored").exists());
+}
+
+#[test]
+fn move_sends_a_file_again_if_either_side_changes_after_the_commit() {
+    let (server, [device, _]) = devices([]);
+    let names = ["lost", "removed", "appended", "edited"];
+    for name in names {
+        device.write(name, name);
+    }
+    let folder = device.path("");
+    *server.after_push.lock() = Some(Box::new(move |server| {
+        server.chunks.lose(&ChunkId::from_body(b"lost"));
+        server.remove(remote_root(server), "removed");
+        fs::write(folder.join("appended"), "appended!").expect("the file is written");
+        fs::write(folder.join("edited"), "EDITED").expect("the file is written");
+    }));
+    assert_eq!(move_in(&device, &names).versions.len(), 4);
+    assert!(device.snapshot().is_empty());
+    let other = download(&device);
+    assert_eq!(names.map(|name| other.read(name)), ["lost", "removed", "appended!", "EDITED"]);
+}
+
+#[test]
+fn move_resumes_after_a_lost_response() {
+    let (server, [device, _]) = devices(["tree/old"]);
+    device.write("tree/new", "new");
+    symlink("new", device.path("tree/link")).expect("the link is created");
+    server.loses_response.store(true, Ordering::Relaxed);
+    let outcome = move_in(&device, &["tree"]);
+    assert_eq!(outcome.errors, [ErrorKind::Unavailable]);
+    assert_eq!((outcome.versions.len(), outcome.skipped.len()), (3, 0));
+    assert_eq!(download(&device).read("tree/link"), "new");
 }

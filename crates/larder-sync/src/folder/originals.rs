@@ -1,0 +1,133 @@
+//! Deletes the originals of uploaded files, after comparing them with the bytes that the server returns.
+//!
+//! See `docs/decisions/0760-move-reads-back-before-deleting.md`.
+
+use super::entry::{EntryStat, LocalEntry};
+use super::root::LocalRoot;
+use crate::chunks::fetch_manifest;
+use larder_core::{Error, ErrorKind, LocatedExtent, NodeId, Result};
+use larder_device_proto::{Cancel, FileChunk, MAX_FETCH_CHUNKS, Origin};
+use larder_policy::folder_sync::{ChangeToken, ItemContent};
+use rustix::fs::{self, Access, AtFlags};
+use std::io;
+use std::os::unix::fs::FileExt;
+
+/// Magic numbers of NFS, CIFS and SMB2, which deny a lease even if the file has no writer. See statfs(2).
+const NETWORK_FILE_SYSTEMS: [u32; 3] = [0x6969, 0xff53_4d42, 0xfe53_4d42];
+
+/// A local file or symlink, and its copy on the server.
+pub(super) struct Original<'a> {
+    /// The path in the project.
+    pub(super) path: &'a [u8],
+    /// The local path.
+    pub(super) absolute: &'a [u8],
+    /// The local metadata from before the content was read.
+    pub(super) stat: EntryStat,
+    pub(super) node: NodeId,
+    pub(super) content: ItemContent,
+}
+
+/// Reads committed files back from the server, and returns for each whether it equals its original.
+/// `advance` receives the number of bytes compared.
+///
+/// [`Origin::file_chunks`] returns only chunks that the server stores itself, so device-hosted content does
+/// not pass.
+///
+/// # Errors
+/// Errors from the server that affect all files.
+pub(super) fn read_back(
+    origin: &dyn Origin,
+    root: &LocalRoot,
+    originals: &[Original<'_>],
+    advance: &dyn Fn(u64),
+) -> Result<Vec<bool>> {
+    if let Ok(is_equal) = compare(origin, root, originals, advance) {
+        return Ok(is_equal);
+    }
+    // The server aborts its response at a damaged chunk, which looks like a lost connection. If the server
+    // still responds, find the files that are affected.
+    origin.project()?;
+    if originals.len() <= 1 {
+        return Ok(vec![false; originals.len()]);
+    }
+    let (first, second) = originals.split_at(originals.len() / 2);
+    Ok([read_back(origin, root, first, &|_| {})?, read_back(origin, root, second, &|_| {})?].concat())
+}
+
+/// Like [`read_back`], but fails if any request fails.
+fn compare(
+    origin: &dyn Origin,
+    root: &LocalRoot,
+    originals: &[Original<'_>],
+    advance: &dyn Fn(u64),
+) -> Result<Vec<bool>> {
+    let mut is_equal = vec![true; originals.len()];
+    let mut extents: Vec<(usize, LocatedExtent)> = Vec::new();
+    for (file, original) in originals.iter().enumerate() {
+        let ItemContent::File(content) = &original.content else { continue };
+        let manifest = fetch_manifest(origin, original.node, content)?;
+        let chunks = manifest.locate(0).filter(|entry| entry.chunk().is_some());
+        extents.extend(chunks.map(|entry| (file, entry.located())));
+    }
+    let mut local = Vec::new();
+    for batch in extents.chunks(MAX_FETCH_CHUNKS) {
+        let wanted: Vec<FileChunk> = batch
+            .iter()
+            .map(|(file, at)| FileChunk { node: originals[*file].node, id: at.extent.id })
+            .collect();
+        let mut matches = vec![false; batch.len()];
+        origin.file_chunks(&wanted, &Cancel::new(), &mut |index, body| {
+            let (file, LocatedExtent { start, extent }) = batch[index];
+            local.resize(extent.len_bytes as usize, 0);
+            let entry = root.entry(originals[file].absolute);
+            let read = entry.and_then(|entry| entry.open()?.read_exact_at(&mut local, start));
+            matches[index] = read.is_ok() && body.as_deref() == Some(&local[..]);
+            advance(extent.len_bytes);
+            Ok(())
+        })?;
+        for ((file, _), is_match) in batch.iter().zip(matches) {
+            is_equal[*file] &= is_match;
+        }
+    }
+    Ok(is_equal)
+}
+
+/// Checks that a file may be deleted, and that no application is known to be writing to it.
+///
+/// # Errors
+/// `Denied` or `Locked`.
+pub(super) fn check_deletable(entry: &LocalEntry) -> Result<()> {
+    if let Err(error) = fs::accessat(&entry.folder, c".", Access::WRITE_OK, AtFlags::empty()) {
+        return Err(Error::denied(format!("it cannot be deleted: {error}")));
+    }
+    let is_on_network =
+        || fs::fstatfs(&entry.folder).is_ok_and(|disk| NETWORK_FILE_SYSTEMS.contains(&(disk.f_type as u32)));
+    if entry.has_writer() && !is_on_network() {
+        return Err(Error::new(ErrorKind::Locked, "it is open for writing"));
+    }
+    Ok(())
+}
+
+/// Deletes `originals[index]`, unless it has changed since it was read.
+///
+/// # Errors
+/// `Conflict` if it has changed, `Locked` if it is open for writing, and `Denied` if it cannot be deleted.
+pub(super) fn delete(root: &LocalRoot, originals: &mut [Original<'_>], index: usize) -> Result<()> {
+    let Original { absolute, stat, .. } = originals[index];
+    let failed = |error: io::Error| Error::denied(format!("it was uploaded, but cannot be deleted: {error}"));
+    let entry = root.entry(absolute).map_err(failed)?;
+    let linked = if stat.is_linked { entry.open().ok() } else { None };
+    check_deletable(&entry)?;
+    // A change between this check and the deletion would be lost, so do nothing in between.
+    if entry.stat().map_err(failed)?.change_token != stat.change_token {
+        return Err(Error::conflict("it changed while it was being moved"));
+    }
+    entry.remove().map_err(failed)?;
+    // The file's other hard links now have a new ctime, which must not count as a change.
+    if let Some(after) = linked.and_then(|file| EntryStat::read(file).ok()) {
+        for link in originals.iter_mut().filter(|other| other.stat.change_token == stat.change_token) {
+            link.stat.change_token = ChangeToken { ctime: after.change_token.ctime, ..stat.change_token };
+        }
+    }
+    Ok(())
+}
