@@ -27,7 +27,11 @@ pub(super) fn check(
         Some(_) => Ok(Some(problem)),
         None => Err(missing_segments_error(disk, problem, is_cache)),
     };
-    if let Some(end) = describe_early_end(segments, superblock)? {
+    let early_end = match describe_early_end(segments, superblock) {
+        Err(error) if segments.is_overlay() => return Ok(Some(error.to_string())),
+        described => described?,
+    };
+    if let Some(end) = early_end {
         let log = segments::FOLDER;
         let checkpoint = superblock.checkpoint;
         let problem = format!("{log} {end}, but {} expects a log up to {checkpoint}", superblock::FILE_NAME);

@@ -11,6 +11,7 @@ mod scan;
 
 use super::appender::Appender;
 use super::backup_format::RemoteLog;
+use super::backup_format::local::LocalState;
 use super::codec::{Codec, NO_KEY};
 use super::disk::Disk;
 use super::engine::{CheckpointerState, Engine};
@@ -59,12 +60,7 @@ pub(crate) fn recover(
     let settings = settings.for_file_system(disk.free_bytes()?.1);
     let reserve = Reserve::open(disk.clone(), &settings)?;
     let format = Format { store_id: superblock.store_id };
-    // Segments that are finished in the backup were already durable, so any damage in them cannot be due to a
-    // power loss.
-    let backed_up_end = LogPosition::new(
-        backup.as_ref().map_or(0, |backup| backup.local().manifest.first_unfinished_segment()),
-        0,
-    );
+    let backed_up_end = backed_up_end(&disk, backup.as_deref());
     let segments = Arc::new(Segments::open(disk.clone(), format, superblock.has_segment_list, backup)?);
     let opened = usable_index(&disk, &settings, &mut superblock)?;
     let checkpoint = superblock.checkpoint;
@@ -132,6 +128,17 @@ pub(crate) fn recover(
         skipped_segments: Mutex::default(),
         rebuilt,
     })
+}
+
+/// Returns the end of the segments that are finished in the backup. They were already durable, so any damage
+/// in them cannot be due to a power loss.
+fn backed_up_end(disk: &Disk, backup: Option<&RemoteLog>) -> LogPosition {
+    let local = match backup {
+        Some(backup) => Some(backup.local()),
+        None if disk.base().is_some() => LocalState::load(disk).ok().flatten().map(Arc::new),
+        None => None,
+    };
+    LogPosition::new(local.map_or(0, |local| local.manifest.first_unfinished_segment()), 0)
 }
 
 fn empty_index(disk: &Disk, settings: &LogSettings) -> Result<Index> {
@@ -207,7 +214,12 @@ fn load_superblock(disk: &Disk, deps: &LogDeps, codec: &Codec, is_cache: bool) -
         closed_cleanly: false,
         key_check: codec.key_check(),
     };
-    let found = disk.read(superblock::FILE_NAME)?.map(|bytes| Superblock::decode(&bytes));
+    let found = match disk.read(superblock::FILE_NAME) {
+        Err(error) if disk.base().is_some() && error.kind() != ErrorKind::Denied => {
+            Some(superblock::DecodedSuperblock::Damaged)
+        }
+        read => read?.map(|bytes| Superblock::decode(&bytes)),
+    };
     let is_damaged = matches!(found, Some(superblock::DecodedSuperblock::Damaged));
     let (superblock, same_boot) = match found {
         // Without a boot id, there is no way to tell that this is the same boot, so assume that it is not.
@@ -219,10 +231,13 @@ fn load_superblock(disk: &Disk, deps: &LogDeps, codec: &Codec, is_cache: bool) -
         }
         Some(superblock::DecodedSuperblock::Damaged) | None => match segments::detect_format(disk)? {
             Some(format) => {
-                let store = disk.root().display();
+                let store = disk.base().unwrap_or(disk.root()).display();
                 tracing::warn!(%store, "superblock missing or damaged; rebuilding the index");
                 // If the superblock was deleted, missing segments are treated as permanently lost.
                 (Superblock { has_segment_list: is_damaged, ..new_superblock(format.store_id) }, true)
+            }
+            None if disk.base().is_some() => {
+                return Err(Error::corrupt("there is neither an intact superblock nor an intact segment"));
             }
             // A new store's superblock is written atomically, so a damaged one must belong to an existing
             // store.
@@ -338,6 +353,10 @@ fn discard_torn_write(
     checkpoint: LogPosition,
 ) -> Result<()> {
     let Some(last) = segments.numbers().last().copied() else { return Ok(()) };
+    // An overlay truncates nothing, so an unreadable end is a hole like any other.
+    if segments.is_overlay() && replayed.last_unreadable.segment() == last {
+        return Ok(());
+    }
     let end = LogPosition(LogPosition::new(last, 0).0 + segments.file(last)?.len()?).min(replayed.zeros_from);
     let Some(torn) = replayed.holes.pop_if(|hole| hole.start >= checkpoint && hole.end >= end) else {
         return Ok(());

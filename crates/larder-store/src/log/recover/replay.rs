@@ -67,6 +67,9 @@ struct Replay<'a, F> {
     outcome: ReplayOutcome,
     span_end: LogPosition,
     earliest_end: LogPosition,
+    /// True in an overlay, which cannot harm the log. Disk errors then never end the replay, and everything
+    /// that is left out becomes a hole.
+    is_salvage: bool,
 }
 
 /// A part of the log.
@@ -100,16 +103,35 @@ impl LogRange<'_> {
             self;
         let scan = Scan::start(segments, from..span_end, is_rebuild);
         let outcome = ReplayOutcome { end: from, zeros_from: LogPosition::MAX, ..ReplayOutcome::default() };
-        let mut replay = Replay { codec, sink, scan, pending: Vec::new(), outcome, span_end, earliest_end };
+        let is_salvage = segments.is_overlay();
+        let mut replay =
+            Replay { codec, sink, scan, pending: Vec::new(), outcome, span_end, earliest_end, is_salvage };
         let wanted = from.segment()..=span_end.segment();
         let mut reached = from;
         for number in segments.numbers().into_iter().filter(|n| wanted.contains(n)) {
-            if number > from.segment() && ends_before(segments, number, reached, &policy_at)? {
+            let begin = LogPosition::first_in(number);
+            if is_salvage && is_cut_short(segments, number, reached) {
+                replay.record_hole(reached..begin);
+            }
+            let has_ended = number > from.segment()
+                && ends_before(segments, number, reached, &policy_at)
+                    .or_else(|error| if is_salvage { Ok(false) } else { Err(error) })?;
+            if has_ended {
+                if is_salvage {
+                    replay.record_hole(begin..begin);
+                }
                 replay.outcome.damaged = true;
                 break;
             }
-            let mut records =
-                RecordReader::open(segments, from.max(LogPosition::first_in(number))..span_end)?;
+            let mut records = match RecordReader::open(segments, from.max(begin)..span_end) {
+                Err(error) if is_salvage => {
+                    replay.handle_read_error(error, DamagePolicy::Skip, begin)?;
+                    reached = LogPosition::new(number, u32::MAX);
+                    replay.record_hole(begin..reached);
+                    continue;
+                }
+                opened => opened?,
+            };
             if replay.replay_segment(&mut records, &policy_at)? {
                 break;
             }
@@ -118,6 +140,12 @@ impl LogRange<'_> {
         replay.scan.advance(span_end)?;
         Ok(replay.outcome)
     }
+}
+
+/// Returns true if the segment before `number`, which ends at `reached`, used to be longer.
+fn is_cut_short(segments: &Segments, number: u32, reached: LogPosition) -> bool {
+    reached.segment() + 1 == number
+        && segments.predecessor_bytes(number).is_ok_and(|bytes| bytes > Some(reached.offset()))
 }
 
 /// Returns true if the log, read up to `reached`, ends before segment `number`. A power loss can truncate the
@@ -181,22 +209,30 @@ impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
                     return Ok(false);
                 }
                 None if policy == DamagePolicy::Truncate => {
+                    if self.is_salvage {
+                        self.skip_damage(records, policy)?;
+                    }
                     self.outcome.damaged = true;
                     return Ok(true);
                 }
-                None => {
-                    if !records.resync()? {
-                        self.handle_read_error(
-                            Error::unavailable("blocks of the log cannot be read"),
-                            policy,
-                            at,
-                        )?;
-                    }
-                    self.record_hole(at..records.position());
-                }
+                None => self.skip_damage(records, policy)?,
             }
         }
         Ok(false)
+    }
+
+    /// Moves to the next valid header, and records the skipped range as a hole.
+    fn skip_damage(&mut self, records: &mut RecordReader, policy: DamagePolicy) -> Result<()> {
+        let at = records.position();
+        let is_readable = match records.resync() {
+            Err(_) if self.is_salvage => false,
+            resynced => resynced?,
+        };
+        if !is_readable {
+            self.handle_read_error(Error::unavailable("blocks of the log cannot be read"), policy, at)?;
+        }
+        self.record_hole(at..records.position());
+        Ok(())
     }
 
     /// Converts a read error to `None` if the damage policy allows skipping it.
@@ -210,9 +246,9 @@ impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
     }
 
     /// Records an unreadable block so that it is skipped like other damage. Returns the error instead unless
-    /// the policy is `Skip`.
+    /// the policy is `Skip` or this is a salvage.
     fn handle_read_error(&mut self, error: Error, policy: DamagePolicy, at: LogPosition) -> Result<()> {
-        if policy != DamagePolicy::Skip {
+        if policy != DamagePolicy::Skip && !self.is_salvage {
             return Err(error);
         }
         tracing::warn!(%error, %at, "part of the log is unreadable; skipping it");

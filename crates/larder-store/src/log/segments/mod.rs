@@ -73,6 +73,11 @@ impl Segments {
         Ok(segments)
     }
 
+    /// Returns true if the segments are only read, through a [`Disk::overlay`].
+    pub(crate) fn is_overlay(&self) -> bool {
+        self.disk.base().is_some()
+    }
+
     /// Returns the format of the headers.
     pub(crate) fn format(&self) -> Format {
         self.format
@@ -476,7 +481,10 @@ impl Segments {
 /// Returns the format of the store to which the newest segment with an intact header belongs.
 pub(crate) fn detect_format(disk: &Disk) -> Result<Option<Format>> {
     for number in numbers(disk)?.into_iter().rev() {
-        let bytes = disk.open(&name(number))?.read_at(0, HEADER_BYTES)?;
+        let bytes = match disk.open(&name(number)).and_then(|file| file.read_at(0, HEADER_BYTES)) {
+            Err(_) if disk.base().is_some() => continue,
+            read => read?,
+        };
         if let Some(format) = bytes.as_array().and_then(|bytes| Format::decode_segment(bytes, number)) {
             return Ok(Some(format.0));
         }
