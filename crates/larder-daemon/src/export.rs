@@ -1,17 +1,27 @@
 //! Writes all projects of a data directory out as plain files.
 //!
 //! An export needs neither a server nor an index, and only reads the data directory. It continues past
-//! damage, so that it also works as a rescue tool.
+//! damage, so that it also works as a rescue tool. That is why it reads the catalogs directly: opening a
+//! drive and its services relies on records that may be lost.
 
 use crate::config::StoreSettings;
-use crate::config::data_directory::{contains_drive, create_private};
-use crate::drive::open_drive::OpenDrive;
-use larder_core::{Error, Name, Node, NodeContent, NodeId, NodeKind, Result, SECOND_NS, Timestamp};
+use crate::config::data_directory::{ORIGIN_FILE, contains_drive, create_private};
+use crate::drive::open_drive::log_deps;
+use larder_core::{
+    ChunkId, Error, ManifestCursor, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, ProjectNumber,
+    Result, SECOND_NS, Timestamp, existing,
+};
 use larder_drive::maintenance::TaskProgress;
-use larder_drive::{Drive, LocalState};
+use larder_services::{HOME, ProjectRecord};
+use larder_store::catalog::{
+    CatalogOverview, CatalogRecords, PAGE_SIZE, RawTable, RecordCursor, RecordRange, RecordScan, RecordTable,
+    VersionedRecord, paginate,
+};
+use larder_store::log::LogStore;
+use larder_store::{Catalog, ChunkStore, KvCatalog, ProjectKv, Projects};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
 use serde::Serialize;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -22,10 +32,8 @@ use std::sync::Arc;
 
 /// The folder in the target where the index is rebuilt. `/tmp` is often small, and is less private.
 const SCRATCH_FOLDER: &str = ".larder-export";
-/// Number of folder entries listed at a time.
-const PAGE_ENTRIES: usize = 1000;
-/// Maximum number of bytes read at a time.
-const BLOCK_BYTES: usize = 1 << 20;
+/// The folder in a project's export for the files that have lost their place in the tree.
+const LOST_FOLDER: &str = "lost+found";
 
 /// The result of an export.
 #[derive(Debug, Default, Serialize)]
@@ -39,6 +47,10 @@ pub struct ExportReport {
     /// True if a part of the log is damaged, missing or offloaded. Files may then be outdated or absent
     /// without appearing in `skipped`.
     pub is_log_incomplete: bool,
+    /// Number of files that were written to a `lost+found` folder, because their place in the tree is lost.
+    pub rescued: u64,
+    /// True for the data directory of a device, which may know only a part of its project.
+    pub is_device: bool,
 }
 
 /// A file or folder that could not be exported.
@@ -57,13 +69,19 @@ pub struct Skipped {
 ///
 /// # Errors
 /// - `NotFound` if there is no drive, and `Conflict` if a server has it open.
-/// - `Denied` if the encryption key is wrong.
+/// - `Denied` if the encryption key is wrong, or the data directory belongs to another user.
 /// - `Exists` if `target` is not empty, and `NoSpace` if its disk fills up.
 pub fn export(
     settings: &StoreSettings,
     target: &Path,
     progress: &dyn Fn(&TaskProgress),
 ) -> Result<ExportReport> {
+    if let Err(error) = fs::read_dir(&settings.data)
+        && error.kind() == io::ErrorKind::PermissionDenied
+    {
+        let error = Error::io(format!("read {}", settings.data.display()), error);
+        return Err(error.with_hint("run the export as the directory's owner, or with sudo"));
+    }
     if !contains_drive(&settings.data) {
         return Err(Error::not_found(format!("no drive found in {}", settings.data.display())));
     }
@@ -76,12 +94,13 @@ pub fn export(
     create_private(target)?;
     progress(&TaskProgress { step: "Reading the log".into(), ..TaskProgress::default() });
     let scratch = target.join(SCRATCH_FOLDER);
-    let exported = OpenDrive::open_read_only(settings, &scratch).and_then(|opened| {
-        let exported = export_projects(&opened, target, progress);
-        opened.close().and(exported)
+    let open = || LogStore::open_read_only(&settings.data, &scratch, &log_deps(settings)?);
+    let exported = crate::startup::with_progress("Reading the log", open).and_then(|store| {
+        let exported = export_projects(&store, target, progress);
+        store.close().and(exported)
     });
     let removed = fs::remove_dir_all(&scratch);
-    let report = exported?;
+    let report = ExportReport { is_device: settings.data.join(ORIGIN_FILE).exists(), ..exported? };
     removed.map_err(|e| Error::io(format!("remove {}", scratch.display()), e))?;
     let synced = File::open(target).and_then(|folder| Ok(rustix::fs::syncfs(folder)?));
     synced.map_err(|e| Error::io(format!("sync {}", target.display()), e))?;
@@ -89,111 +108,230 @@ pub fn export(
 }
 
 fn export_projects(
-    opened: &OpenDrive,
+    store: &Arc<LogStore>,
     target: &Path,
     progress: &dyn Fn(&TaskProgress),
 ) -> Result<ExportReport> {
-    let is_log_incomplete = opened.store.check_complete().is_err();
+    let is_log_incomplete = store.check_complete().is_err();
     let mut report = ExportReport { is_log_incomplete, ..ExportReport::default() };
-    for (name, drive) in opened.services()?.drives().by_name()? {
-        let root = drive.tree().node(NodeId::ROOT)?;
-        let mut project =
-            ProjectExport { drive, target, progress, report: &mut report, links: HashMap::new() };
-        project.export(&root, &child(target, &Name::new(name)?))?;
+    let home = Arc::new(KvCatalog::open_for_salvage(store.kv()));
+    let projects = Projects::open(home.clone(), store.clone(), store.leases().clone())?;
+    for (number, name) in project_names(&home, &mut report)? {
+        let mut project = ProjectExport {
+            catalog: &KvCatalog::open_for_salvage(ProjectKv::new(store.kv(), number)),
+            store,
+            possesses: &|id| projects.possesses(number, id),
+            target,
+            progress,
+            report: &mut report,
+            seen: HashSet::new(),
+            links: HashMap::new(),
+        };
+        let path = free_path(child(target, &Name::truncated(&name)?), number.0.into());
+        let written = project.write_project(&path);
+        project.skip_on_error(written, &path)?;
     }
     Ok(report)
 }
 
+/// Returns the projects to export, including those that have lost their record.
+fn project_names(home: &KvCatalog, report: &mut ExportReport) -> Result<BTreeMap<ProjectNumber, String>> {
+    let mut names = BTreeMap::from([(ProjectNumber::HOME, HOME.to_owned())]);
+    for (number, _) in home.other_projects()? {
+        names.insert(number, format!("project ({number})"));
+    }
+    let scan = RecordScan { table: RecordTable::Projects, index: None, range: RecordRange::All };
+    let records = paginate(|last: Option<&(RecordCursor, VersionedRecord)>| {
+        home.versioned_records_page(&scan, last.map(|(cursor, _)| cursor), PAGE_SIZE)
+    });
+    for record in records {
+        let Ok(project) = serde_json::from_slice::<ProjectRecord>(&record?.1.value) else { continue };
+        names.remove(&project.number);
+        if project.purge_at.is_some() || project.is_hidden() {
+            continue;
+        }
+        if let Some(folder) = project.shown_folder {
+            report.skipped.push(Skipped { path: project.name, reason: format!("the files are in {folder}") });
+        } else {
+            names.insert(project.number, project.name);
+        }
+    }
+    Ok(names)
+}
+
 /// The export of one project.
 struct ProjectExport<'a> {
-    drive: Arc<Drive>,
+    catalog: &'a KvCatalog,
+    store: &'a LogStore,
+    /// Returns true if the project has stored a chunk itself.
+    possesses: &'a dyn Fn(&ChunkId) -> Result<bool>,
     target: &'a Path,
     progress: &'a dyn Fn(&TaskProgress),
     report: &'a mut ExportReport,
+    /// The nodes that were reached from the root.
+    seen: HashSet<NodeId>,
     /// Where each file with several hard links was first written.
     links: HashMap<NodeId, PathBuf>,
 }
 
 impl ProjectExport<'_> {
-    /// Writes `node` and everything below it to `path`. Fails only if the disk is full, and reports any other
-    /// problem as a skipped path.
-    fn export(&mut self, node: &Node, path: &Path) -> Result<()> {
-        let written = match (node.kind, &node.content) {
-            (NodeKind::Folder, _) => self.write_folder(node, path),
-            (NodeKind::File, _) => self.write_file(node, path),
-            (_, NodeContent::Target(target)) => {
-                std::os::unix::fs::symlink(OsStr::from_bytes(target), path).map_err(write_error)
-            }
-            _ => Err(Error::unsupported("special files are not exported")),
-        };
+    /// Fails only if the disk is full, and reports any other error as a skipped path.
+    fn skip_on_error(&mut self, written: Result<()>, path: &Path) -> Result<()> {
         match written {
-            Ok(()) => {
-                self.report.files += u64::from(!node.is_folder());
-                set_attributes(node, path);
-            }
-            Err(error) if error.kind().is_full() => return Err(error),
-            Err(error) => {
+            Err(error) if !error.kind().is_full() => {
                 let path = path.strip_prefix(self.target).unwrap_or(path).display().to_string();
                 self.report.skipped.push(Skipped { path, reason: error.to_string() });
+                Ok(())
+            }
+            written => written,
+        }
+    }
+
+    fn write_project(&mut self, path: &Path) -> Result<()> {
+        self.write_folder(NodeId::ROOT, path)?;
+        if self.report.is_log_incomplete {
+            self.write_orphans(&free_path(path.join(LOST_FOLDER), 1))?;
+        }
+        if let Some(root) = existing(self.catalog.node(NodeId::ROOT))? {
+            set_attributes(&root, path);
+        }
+        Ok(())
+    }
+
+    /// Writes a node and everything below it to `path`.
+    fn write_node(&mut self, id: NodeId, path: &Path) -> Result<()> {
+        let node = existing(self.catalog.node(id))?.ok_or_else(|| Error::corrupt("the metadata is lost"))?;
+        if !is_current(&node) {
+            return Ok(());
+        }
+        let is_first_name = self.seen.insert(id);
+        match &node.content {
+            NodeContent::File(root) => self.write_file(&node, root, path)?,
+            NodeContent::Target(target) => {
+                std::os::unix::fs::symlink(OsStr::from_bytes(target), path).map_err(write_error)?;
+            }
+            _ if !node.is_folder() => return Err(Error::unsupported("special files are not exported")),
+            _ if is_first_name => self.write_folder(id, path)?,
+            // A lost rename can even leave a folder inside itself.
+            _ => return Err(Error::corrupt("the folder was already exported under another name")),
+        }
+        self.report.files += u64::from(!node.is_folder());
+        set_attributes(&node, path);
+        Ok(())
+    }
+
+    fn write_folder(&mut self, folder: NodeId, path: &Path) -> Result<()> {
+        // This fails if the name exists, so the export never follows a symlink that it has created, even on a
+        // file system that ignores case.
+        fs::create_dir(path).map_err(write_error)?;
+        let catalog = self.catalog;
+        for entry in catalog.entry_ids(folder) {
+            let (name, id) = entry?;
+            let path = child(path, &name);
+            let written = self.write_node(id, &path);
+            self.skip_on_error(written, &path)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the regular files that are neither deleted nor reachable from the root into `folder`.
+    fn write_orphans(&mut self, folder: &Path) -> Result<()> {
+        let mut last = NodeId::ROOT;
+        while let Some(next) = last.0.checked_add(1)
+            && let Some(id) = self.catalog.first_node_from(NodeId(next))?
+        {
+            last = id;
+            if !self.seen.contains(&id)
+                && let Some(path) = self.orphan_path(id)?
+            {
+                let path = free_path(folder.join(path), id.0);
+                let created = fs::create_dir_all(path.parent().unwrap_or(folder)).map_err(write_error);
+                let written = created.and_then(|()| self.write_node(id, &path));
+                self.report.rescued += u64::from(written.is_ok());
+                self.skip_on_error(written, &path)?;
             }
         }
         Ok(())
     }
 
-    fn write_folder(&mut self, folder: &Node, path: &Path) -> Result<()> {
-        // This fails if the name exists, so the export never follows a symlink that it has created, even on a
-        // file system that ignores case.
-        fs::create_dir(path).map_err(write_error)?;
-        let mut after = None;
-        loop {
-            let entries = self.drive.tree().list(folder.id, after.as_ref(), PAGE_ENTRIES)?;
-            let Some(last) = entries.last() else { return Ok(()) };
-            after = Some(last.name.clone());
-            for entry in &entries {
-                self.export(&entry.node, &child(path, &entry.name))?;
+    /// Returns as much of a file's path as its ancestors remember, with node ids in place of lost names.
+    /// Returns `None` for other kinds of nodes, and for files that belong to the history.
+    fn orphan_path(&self, file: NodeId) -> Result<Option<PathBuf>> {
+        let mut names = Vec::new();
+        let mut ancestors = HashSet::from([NodeId::ROOT]);
+        let mut id = file;
+        while ancestors.insert(id) {
+            let Some(node) = existing(self.catalog.node(id))? else {
+                names.push(Name::new(id.to_string())?);
+                break;
+            };
+            if !is_current(&node) || (id == file && !node.is_file()) {
+                return Ok(None);
             }
+            names.push(node.name.map_or_else(|| Name::new(id.to_string()), Ok)?);
+            id = node.parent;
         }
+        Ok(Some(names.iter().rev().map(|name| OsStr::from_bytes(name.as_bytes())).collect()))
     }
 
-    fn write_file(&mut self, node: &Node, path: &Path) -> Result<()> {
+    fn write_file(&mut self, node: &Node, root: &ManifestRoot, path: &Path) -> Result<()> {
         // A file system without hard links gets another copy.
         if self.links.get(&node.id).is_some_and(|first| fs::hard_link(first, path).is_ok()) {
             return Ok(());
         }
-        if self.drive.local_state(node)?.0 != LocalState::Available {
-            return Err(Error::not_found("the content is not in this data directory"));
-        }
         let file = File::create_new(path).map_err(write_error)?;
-        if let Err(error) = self.write_content(node, &file) {
+        if let Err(error) = self.write_content(root, &file, path) {
             // A partial file could be mistaken for the real one.
             fs::remove_file(path).map_err(write_error)?;
             return Err(error);
         }
-        self.report.bytes += node.size_bytes();
+        self.report.bytes += root.size_bytes;
         if node.nlink > 1 {
             self.links.insert(node.id, path.to_owned());
         }
         Ok(())
     }
 
-    fn write_content(&self, node: &Node, file: &File) -> Result<()> {
-        let step = format!("Exporting {}", node.name.as_ref().map(Name::to_string_lossy).unwrap_or_default());
-        let mut progress = TaskProgress { step, done: 0, total: node.size_bytes(), bytes: true };
-        let reader = self.drive.reader(node)?;
-        while progress.done < progress.total {
-            let block = reader.read(progress.done, BLOCK_BYTES)?;
-            if block.is_empty() {
-                return Err(Error::corrupt("the content is truncated"));
+    fn write_content(&self, root: &ManifestRoot, file: &File, path: &Path) -> Result<()> {
+        let is_hosted = self.catalog.record(RawTable::Hosted, &root.digest())?.is_some();
+        let read = |id: &ChunkId| {
+            let chunk = self.store.get(id);
+            // A device can claim to host any chunk, including one that belongs to another project.
+            if is_hosted && (chunk.is_err() || !(self.possesses)(id)?) {
+                return Err(Error::not_found("the content is on the device that published it"));
             }
-            // Skipping zeros keeps sparse files sparse.
-            if block.iter().any(|byte| *byte != 0) {
-                file.write_all_at(&block, progress.done).map_err(write_error)?;
+            chunk.map_err(|_| Error::corrupt("the content is damaged, missing or offloaded"))
+        };
+        let step = format!("Exporting {}", path.file_name().unwrap_or_default().to_string_lossy());
+        let mut progress = TaskProgress { step, done: 0, total: root.size_bytes, bytes: true };
+        let mut cursor = ManifestCursor::new(root)?;
+        while let Some(entry) = cursor.locate(progress.done, |page| read(page).map(Some))? {
+            let len = entry.located().extent.len_bytes;
+            if let Some(id) = entry.chunk() {
+                let chunk = read(&id)?;
+                if chunk.len() as u64 != len {
+                    return Err(Error::corrupt(format!("chunk {id} has the wrong length")));
+                }
+                file.write_all_at(&chunk, progress.done).map_err(write_error)?;
             }
-            progress.done += block.len() as u64;
+            progress.done += len;
             (self.progress)(&progress);
         }
         file.set_len(progress.total).map_err(write_error)
     }
+}
+
+/// Returns true unless the node is deleted or was never finished.
+fn is_current(node: &Node) -> bool {
+    node.nlink > 0 && !node.draft
+}
+
+/// Appends `number` to `path` for as long as the path is taken.
+fn free_path(mut path: PathBuf, number: u64) -> PathBuf {
+    while path.symlink_metadata().is_ok() {
+        path.as_mut_os_string().push(format!(" ({number})"));
+    }
+    path
 }
 
 /// Sets the permissions and times of `path`. Errors are ignored, because file systems such as exFAT cannot

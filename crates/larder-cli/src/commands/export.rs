@@ -32,7 +32,10 @@ impl ExportArgs {
             _ => error,
         })?;
         context.print(format_report(&report).trim_end(), &json!(report));
-        let is_complete = report.skipped.is_empty() && !report.is_log_incomplete;
+        let is_complete = report.skipped.is_empty()
+            && report.rescued == 0
+            && !report.is_log_incomplete
+            && !report.is_device;
         Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 }
@@ -41,6 +44,12 @@ fn format_report(report: &ExportReport) -> String {
     let mut fields = Fields::default();
     fields.add("Exported", format!("{}, {}", count(report.files, "file"), size(report.bytes)));
     fields.add_each("Skipped", report.skipped.iter().map(|file| format!("{}: {}", file.path, file.reason)));
+    if report.rescued > 0 {
+        fields.add("Rescued", format!("{} into lost+found", count(report.rescued, "file")));
+    }
+    if report.is_device {
+        fields.add("Problem", "this is the cache of a device, so folders may be incomplete");
+    }
     if report.is_log_incomplete {
         fields.add("Problem", "a part of the log is lost or offloaded, so files may be outdated or missing");
     }

@@ -95,18 +95,6 @@ impl OpenDrive {
         Self::assemble(settings, store, project_url.zip(cache_limit))
     }
 
-    /// Opens the drive described by `settings` without writing to its data directory. See
-    /// [`LogStore::open_read_only`], which also explains `scratch`.
-    pub(crate) fn open_read_only(settings: &StoreSettings, scratch: &Path) -> Result<Self> {
-        let open = || LogStore::open_read_only(&settings.data, scratch, &log_deps(settings)?);
-        let store = crate::startup::with_progress("Opening the drive", open)?;
-        Self::assemble(
-            StoreSettings { data: scratch.to_owned(), backup: None, ..settings.clone() },
-            store,
-            None,
-        )
-    }
-
     /// Builds the drive on top of `store`. A mirror passes the project that it mirrors, and the size limit of
     /// its cache in bytes.
     fn assemble(

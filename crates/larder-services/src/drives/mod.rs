@@ -231,18 +231,6 @@ impl Drives {
         )
     }
 
-    /// Returns the name and the drive of each project that is not deleted.
-    pub fn by_name(&self) -> Result<Vec<(String, Arc<Drive>)>> {
-        let mut drives = Vec::new();
-        self.records.for_each(|Versioned { record: project, .. }: Versioned<ProjectRecord>| {
-            if project.purge_at.is_none() && !project.is_hidden() {
-                drives.push((project.name, self.open(project.number)?));
-            }
-            Ok(())
-        })?;
-        Ok(drives)
-    }
-
     /// Returns the drives that [`Drives::for_each_drive`] visits, by the [`id_offset`] of their project.
     pub fn by_id_offset(&self) -> Result<HashMap<u64, Arc<Drive>>> {
         let mut drives = HashMap::new();

@@ -133,7 +133,7 @@ impl ProjectRecord {
     }
 
     /// Returns true if no caller may see the project, because it is being purged or is not complete yet.
-    pub(crate) fn is_hidden(&self) -> bool {
+    pub fn is_hidden(&self) -> bool {
         self.is_purged || self.split_from.is_some()
     }
 

@@ -118,7 +118,7 @@ impl KvCatalog {
     pub(crate) const TOTALS_KEY: &'static [u8] = keys::TOTALS;
 
     /// Returns the size of every other project in a server's index. Call this on the catalog of `home`.
-    pub(crate) fn other_projects(&self) -> Result<Vec<(ProjectNumber, Counts)>> {
+    pub fn other_projects(&self) -> Result<Vec<(ProjectNumber, Counts)>> {
         let mut projects = Vec::new();
         self.for_each_pair(&project_kv::projects_prefix(keys::TOTALS), |key, value| {
             projects.push((project_kv::key_project(key)?, Totals::decode(value)?.counts()));

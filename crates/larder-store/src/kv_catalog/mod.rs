@@ -91,7 +91,22 @@ impl KvCatalog {
         let totals = kv.get(keys::TOTALS)?.map(|bytes| Totals::decode(&bytes)).transpose()?;
         let is_new = totals.is_none();
         let totals = totals.unwrap_or_else(Totals::empty);
-        let catalog = Self {
+        let catalog = Self::with_totals(kv, totals);
+        if is_new {
+            catalog.create_root(at, owner)?;
+        }
+        drafts::drop_drafts(&catalog, at)?;
+        Ok(catalog)
+    }
+
+    /// Opens the catalog in `kv` for reading only. Nothing is checked or cleaned up, so this works whichever
+    /// keys are lost. Drafts remain, and the root folder may be absent.
+    pub fn open_for_salvage(kv: impl Kv + 'static) -> Self {
+        Self::with_totals(Arc::new(kv), Totals::empty())
+    }
+
+    fn with_totals(kv: Arc<dyn Kv>, totals: Totals) -> Self {
+        Self {
             kv,
             next_id: AtomicU64::new(totals.next_id),
             totals: Mutex::new(totals),
@@ -101,12 +116,17 @@ impl KvCatalog {
             counting_deleted: Mutex::default(),
             change_tokens: Mutex::default(),
             locks: LockTable::default(),
-        };
-        if is_new {
-            catalog.create_root(at, owner)?;
         }
-        drafts::drop_drafts(&catalog, at)?;
-        Ok(catalog)
+    }
+
+    /// Returns the names and node ids in a folder. Unlike [`Catalog::list`], this reads no nodes, so it
+    /// includes the entries whose nodes are lost.
+    pub fn entry_ids(&self, folder: NodeId) -> impl Iterator<Item = Result<(Name, NodeId)>> {
+        paginate(move |last: Option<&(Name, NodeId)>| {
+            let after = last.map(|(name, _)| keys::entry(folder, name));
+            let pairs = self.kv.scan(&keys::entries(folder), after.as_deref(), PAGE_SIZE)?;
+            pairs.iter().map(|(key, id)| Ok((keys::parse_name(key)?, keys::decode_id(id)?))).collect()
+        })
     }
 
     /// Creates the root folder of a new catalog.
