@@ -5,6 +5,7 @@
 pub mod cgroup;
 pub mod clock;
 pub mod disk;
+pub mod export;
 pub mod http;
 pub mod mapping;
 pub mod mount;

@@ -1,14 +1,19 @@
-//! Tests `larder export`.
+//! Tests `larder export`, and compares it with `examples/export.py`.
 
 use super::faults::damage;
-use super::{KEY, TIMEOUT_SECS, put};
+use super::{KEY, TIMEOUT_SECS, backup, backup_env, put};
 use crate::support::disk::text;
-use crate::support::server::TestEnv;
-use crate::support::world::MIB;
-use crate::support::{missing_requirement, process, skip};
+use crate::support::export::{export_with_both, exported_state};
+use crate::support::server::{Server, TestEnv};
+use crate::support::world::{MIB, publish};
+use crate::support::{eventually, is_root, missing_requirement, process, skip};
+use larder_store::log::{LogDeps, LogStore};
 use larder_testkit::Random;
+use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
-use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
@@ -69,10 +74,13 @@ fn export_continues_past_damage_and_lists_it() -> std::io::Result<()> {
     damage(&home, &film[1000..1032]);
     fs::remove_dir_all(home.data_dir().join("index"))?;
 
-    let target = home.path("target");
-    let exported = home.run(&["export", text(&home.data_dir()), text(&target)], TIMEOUT_SECS);
+    let exports = export_with_both(&home, None);
+    for (target, output) in &exports {
+        assert!(output.code() == 1 && !target.join("home/film").exists(), "{output}");
+    }
+    // The script cannot rule out a power loss, so it stops at damage after the checkpoint.
+    let (target, exported) = &exports[0];
     assert!(exported.code() == 1 && exported.stdout.contains("home/film: "), "{exported}");
-    assert!(!target.join("home/film").exists());
     assert_eq!(fs::read(target.join("photos/cat"))?, b"a cat");
     Ok(())
 }
@@ -94,5 +102,197 @@ fn encrypted_drive_is_exported_only_with_its_key() -> std::io::Result<()> {
     assert!(rejected.code() > 0 && rejected.stderr.contains("encryption key"), "{rejected}");
     keys.run(&[&export[..], &["--encryption-key", text(&key)]].concat(), TIMEOUT_SECS).ok();
     assert_eq!(fs::read(target.join("home/letter"))?, b"secret");
+    Ok(())
+}
+
+/// Writes files that use every part of the format.
+fn write_varied_tree(root: &Path) -> std::io::Result<()> {
+    let mut random = Random::seeded();
+    fs::create_dir_all(root.join("a/b/empty"))?;
+    fs::write(root.join("a/film"), random.bytes(MIB))?;
+    fs::write(root.join("a/text"), "compressible ".repeat(50_000))?;
+    fs::write(root.join(OsStr::from_bytes(b"not \xff UTF-8\n")), b"")?;
+    fs::hard_link(root.join("a/film"), root.join("again"))?;
+    symlink("../nowhere", root.join("a/link"))?;
+    // This file has so many chunks and holes that its manifest needs a page.
+    let sparse = File::create(root.join("sparse"))?;
+    for number in 0..40 {
+        sparse.write_all_at(&random.bytes(100), number << 20)?;
+    }
+    sparse.set_len(41 << 20)?;
+    sparse.sync_all()?;
+    fs::set_permissions(root.join("a/b"), Permissions::from_mode(0o710))?;
+    File::open(root.join("a/text"))?.set_modified(UNIX_EPOCH - Duration::from_secs(1000))
+}
+
+/// Makes the next start recover as if from a power loss, after which the log continues in a new segment.
+fn crash_and_end_segment(env: &TestEnv, server: Server) -> std::io::Result<()> {
+    server.kill();
+    fs::write(env.data_dir().join("sync-failed"), b"")
+}
+
+#[test]
+fn both_exporters_match_the_mount_after_compaction_and_a_kill() -> std::io::Result<()> {
+    if let Some(reason) = missing_requirement(true, &[]) {
+        skip(&reason);
+        return Ok(());
+    }
+    for is_encrypted in [false, true] {
+        let mut home = TestEnv::new().with_config("history-days = 0").with_mount(TIMEOUT_SECS);
+        let key = is_encrypted.then(|| home.path("key"));
+        if let Some(key) = &key {
+            fs::write(key, KEY)?;
+            fs::set_permissions(key, Permissions::from_mode(0o600))?;
+            home = home.with_args(&["--encryption-key", text(key)]);
+        }
+        let mount = home.mount_point();
+        let server = home.start();
+        write_varied_tree(&mount)?;
+        put(&mut server.client(), "garbage", &Random::new(77).bytes(6 * MIB));
+        fs::remove_file(mount.join("garbage"))?;
+        crash_and_end_segment(&home, server)?;
+
+        let server = home.start();
+        home.json(&["admin", "gc"], TIMEOUT_SECS);
+        assert!(!home.data_dir().join("segments/00000001").exists(), "the segment is compacted");
+        fs::rename(mount.join("a/b"), mount.join("moved"))?;
+        fs::create_dir(mount.join("deleted"))?;
+        fs::write(mount.join("deleted/file"), b"in the history")?;
+        server.client().ok("DELETE", "/dav/home/deleted", &[], b"");
+        put(&mut server.client(), "last", b"after the checkpoint");
+        server.kill();
+
+        let exports = export_with_both(&home, key.as_deref());
+        let server = home.start();
+        let expected = exported_state(&mount);
+        server.stop();
+        assert_eq!(expected.len(), 10);
+        for (target, output) in exports {
+            output.ok();
+            assert_eq!(exported_state(&target.join("home")), expected, "{}", target.display());
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn projects_with_the_same_name_are_all_exported_from_the_segments_alone() -> std::io::Result<()> {
+    let home = TestEnv::new();
+    let server = home.start();
+    for name in ["deleted", "photos"] {
+        home.json(&["project", "add", name, "--owner", "admin"], TIMEOUT_SECS);
+        server.client().ok("PUT", &format!("/dav/{name}/cat"), &[], b"a cat");
+    }
+    home.json(&["project", "remove", "deleted"], TIMEOUT_SECS);
+    for user in ["ann", "bob"] {
+        home.json(&["user", "add", user], TIMEOUT_SECS);
+        home.json(&["project", "add", "photos", "--owner", user], TIMEOUT_SECS);
+    }
+    server.stop();
+    let copy = TestEnv::new();
+    fs::create_dir_all(copy.data_dir())?;
+    fs::rename(home.data_dir().join("segments"), copy.data_dir().join("segments"))?;
+
+    for (target, output) in export_with_both(&copy, None) {
+        output.ok();
+        let paths: Vec<_> = exported_state(&target).into_keys().collect();
+        let count = |prefix: &str| paths.iter().filter(|path| text(path).starts_with(prefix)).count();
+        assert_eq!([count("photos ("), count("deleted")], [2, 0], "{paths:?}");
+        assert_eq!(fs::read(target.join("photos/cat"))?, b"a cat");
+    }
+    Ok(())
+}
+
+#[test]
+fn files_are_rescued_when_their_folder_and_project_are_lost() -> std::io::Result<()> {
+    let home = TestEnv::new();
+    let server = home.start();
+    home.json(&["project", "add", "photos", "--owner", "admin"], TIMEOUT_SECS);
+    for folder in ["2019", "2019/may"] {
+        server.client().ok("MKCOL", &format!("/dav/photos/{folder}"), &[], b"");
+    }
+    crash_and_end_segment(&home, server)?;
+    let server = home.start();
+    for name in ["cat", "deleted"] {
+        server.client().ok("PUT", &format!("/dav/photos/2019/may/{name}"), &[], b"a cat");
+    }
+    server.client().ok("DELETE", "/dav/photos/2019/may/deleted", &[], b"");
+    put(&mut server.client(), "letter", b"in its place");
+    server.stop();
+    fs::remove_file(home.data_dir().join("segments/00000001"))?;
+
+    let exports = export_with_both(&home, None);
+    for (target, output) in &exports {
+        assert_eq!(output.code(), 1, "{output}");
+        assert_eq!(fs::read(target.join("home/letter"))?, b"in its place");
+    }
+    let (target, output) = &exports[0];
+    assert!(output.stdout.contains("1 file into lost+found"), "{output}");
+    assert_eq!(fs::read(target.join("project (1)/lost+found/2/may/cat"))?, b"a cat");
+    Ok(())
+}
+
+#[test]
+fn content_that_is_stored_elsewhere_is_listed() -> std::io::Result<()> {
+    let host = TestEnv::new();
+    let [disk, folder] = ["usb", "footage"].map(|name| host.path(name));
+    let mut random = Random::seeded();
+    fs::create_dir(&folder)?;
+    fs::write(folder.join("clip"), random.bytes(MIB))?;
+    let home = backup_env(&["--backup", text(&disk), "--backup-local-size", "64MiB"])
+        .with_config(&format!("show = {:?}", [text(&folder)]));
+    let server = home.start();
+    backup(&home, "run");
+    put(&mut server.client(), "film", &random.bytes(10 * MIB));
+    backup(&home, "run");
+    assert!(backup(&home, "offload")["offloaded_bytes"].as_u64() > Some(4 << 20));
+    host.log_in(server.address());
+    let publisher = publish(&host, &folder);
+    let exists = |path: &str| {
+        server
+            .client()
+            .send("PROPFIND", path, &[("Depth", "0")], b"")
+            .is_ok_and(|response| response.status == 207)
+    };
+    assert!(eventually(|| exists("/dav/home/shared/clip") && exists("/dav/footage/clip")));
+    drop(publisher);
+    put(&mut server.client(), "letter", b"on the disk");
+    server.kill();
+
+    for (target, output) in export_with_both(&home, None) {
+        let listed = format!("{}{}", output.stdout, output.stderr);
+        let is_listed = ["home/film: ", "home/shared/clip: ", "footage"].map(|path| listed.contains(path));
+        assert_eq!((output.code(), is_listed), (1, [true; 3]), "{output}");
+        assert!(!target.join("home/film").exists());
+        assert_eq!(fs::read(target.join("home/letter"))?, b"on the disk");
+    }
+    // After a reboot, offloaded chunks must not be mistaken for a torn end of the log.
+    let deps = LogDeps { boot_id: "later".into(), random: |bytes| bytes.fill(7), key: None, trace: None };
+    let store =
+        LogStore::open_read_only(&home.data_dir(), &home.path("scratch"), &deps).expect("the store opens");
+    store.check_complete().and_then(|()| store.close()).expect("nothing is lost");
+    Ok(())
+}
+
+#[test]
+fn unprivileged_user_needs_only_read_access() -> std::io::Result<()> {
+    if !is_root() {
+        skip("changing the user requires root");
+        return Ok(());
+    }
+    let home = TestEnv::new();
+    let server = home.start();
+    put(&mut server.client(), "letter", b"readable");
+    server.kill();
+    let [data, target] = [home.data_dir(), home.path("target")];
+    let mut export = Command::new(home.copy_binary());
+    fs::set_permissions(home.path(""), Permissions::from_mode(0o777))?;
+    export.arg("export").args([&data, &target]).env_clear().env("TMPDIR", "/absent").uid(65_534).gid(65_534);
+    let denied = process::run(&mut export, TIMEOUT_SECS);
+    assert!(denied.code() > 0 && denied.stderr.contains("sudo"), "{denied}");
+
+    process::ok("chmod", &["-R", "o+rX", text(&data)], TIMEOUT_SECS);
+    process::run(&mut export, TIMEOUT_SECS).ok();
+    assert_eq!(fs::read(target.join("home/letter"))?, b"readable");
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Runs random operations on two devices, on the server and over WebDAV, along with git commits, while
 //! processes are killed, frozen, disconnected or throttled. In the end all machines must show the same files,
-//! all changes must be sent, and every acknowledged write must be in the tree or in the history.
+//! all changes must be sent, and every acknowledged write must be in the tree or in the history. Both
+//! exporters must reproduce the tree from the server's data directory.
 //!
 //! The first round uses the seed `LARDER_TEST_SEED`, and each further round increments it. The same seed
 //! gives the same choices, but not the same timing.
@@ -16,6 +17,7 @@ pub mod views;
 pub mod world;
 
 use crate::support;
+use crate::support::export::export_with_both;
 use crate::support::{missing_requirement, mount, skip, within};
 use author::Author;
 use dav::DavClient;
@@ -194,6 +196,22 @@ fn check_nothing_lost(stored: &StoredState, authors: &[Author], findings: &mut F
     }
 }
 
+/// Checks that both exporters reproduce the `mounted` tree, except for ctimes, which cannot be set.
+fn check_exports(world: &World, mounted: &BTreeMap<PathBuf, EntryState>, findings: &mut Findings) {
+    let without_ctimes = |mut tree: BTreeMap<PathBuf, EntryState>| {
+        tree.values_mut().for_each(|state| state.times[1] = 0);
+        tree
+    };
+    for (target, output) in export_with_both(&world.server_env, None) {
+        let exported = snapshot(&target.join("home")).unwrap_or_default();
+        let differing = differences(&without_ctimes(mounted.clone()), &without_ctimes(exported));
+        if output.code() != 0 || !differing.is_empty() {
+            findings
+                .push(format!("the export differs from the mount: {:#?}\n{output}", first_few(&differing)));
+        }
+    }
+}
+
 fn report(world: &World, authors: &[Author], stored: &StoredState) {
     let sum = |field: fn(&Author) -> u64| authors.iter().map(field).sum::<u64>();
     println!(
@@ -242,6 +260,7 @@ fn round(seed: u64, seconds: u64) -> Findings {
         findings.extend(repository.problems_in(&device.mount_point()));
     }
     world.shut_down();
+    check_exports(&world, &snapshot, &mut findings);
     for env in [&world.server_env, &world.devices[0].env, &world.devices[1].env] {
         let scrubbed = env.run(&["admin", "scrub"], CHECK_TIMEOUT_S);
         if scrubbed.code() != 0 {
