@@ -82,6 +82,11 @@ fn lists_are_sorted_and_errors_explained_in_a_browser() {
 }
 
 #[test]
+fn shown_folders_are_read_only_in_a_browser() {
+    check("shown");
+}
+
+#[test]
 fn all_pages_meet_the_common_rules_in_a_browser() {
     check("pages");
 }

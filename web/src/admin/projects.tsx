@@ -63,9 +63,11 @@ function ProjectRow(props: { project: Project; onChanged: () => void }) {
           </button>
         }
       >
-        <button class="btn" onClick={restore}>
-          {texts().restore}
-        </button>
+        <Show when={!props.project.in_place}>
+          <button class="btn" onClick={restore}>
+            {texts().restore}
+          </button>
+        </Show>
       </Show>
     </li>
   );

@@ -4358,6 +4358,11 @@ export interface components {
             history_purged_at?: string | null;
             /** @description The project ID, which never changes. URLs accept either the ID or the name. */
             id: string;
+            /**
+             * @description True if the project shows a folder on the server in place. Its files are read-only for every role, and
+             *     have no backup or earlier versions.
+             */
+            in_place?: boolean;
             /** @description True if devices of different members may download from each other on a local network. */
             member_peers?: boolean;
             /**

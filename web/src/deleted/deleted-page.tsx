@@ -4,7 +4,7 @@ import { For, Match, Show, Switch, createMemo, createResource, createSignal, onC
 import { route, updateQuery } from "../router";
 import type { Problem } from "../api/client";
 import { onEvents } from "../api/events";
-import { projects } from "../layout/projects";
+import { isWritable, projects } from "../layout/projects";
 import { latestValue } from "../components/latest-value";
 import { Select } from "../components/select";
 import { Skeleton, EmptyState, ErrorState } from "../components/states";
@@ -29,7 +29,8 @@ export default function DeletedPage() {
   const params = createMemo(() => ({ projects: projects(), by: by(), days: days(), pages: pages() }));
   const [deletions, { refetch }] = createResource(params, ({ projects, by, days, pages }) => {
     const since = days ? new Date(Date.now() - Number(days) * DAY_MS).toISOString() : undefined;
-    return loadDeletions(projects, { by: by || undefined, since }, pages);
+    const stored = projects.filter((project) => !project.in_place);
+    return loadDeletions(stored, { by: by || undefined, since }, pages);
   });
   reloadAfterEvents(refetch);
 
@@ -45,7 +46,7 @@ export default function DeletedPage() {
     const all = new Set(projects().map((project) => project.history_days));
     return all.size === 1 ? [...all][0] : undefined;
   };
-  const editable = () => projects().filter(({ role }) => role !== "viewer");
+  const editable = () => projects().filter(isWritable);
   const openUndo = async () => (await import("./undo-dialog")).openUndoDialog(editable(), by());
 
   return (

@@ -9,6 +9,7 @@ import { hasThumbnail, Thumbnail } from "../files/thumbnail";
 import { formatExactTime, formatDateTime, formatSize, formatRelativeTime } from "../format";
 import { Icon, type IconName } from "../components/icon";
 import { featureTexts } from "../i18n";
+import { findProject } from "../layout/projects";
 import { MediaDetails } from "./media";
 import { toggleDetails } from "./visibility";
 import { Versions } from "./versions";
@@ -45,7 +46,9 @@ export function Details(props: DetailsProps) {
       </Show>
       <Show when={props.entry.type === "file"}>
         <StorageLocations entry={props.entry} />
-        <Versions {...props} />
+        <Show when={!findProject(props.folder.project)?.in_place}>
+          <Versions {...props} />
+        </Show>
       </Show>
     </aside>
   );

@@ -3,7 +3,7 @@
 import { Match, Switch, createSignal, untrack, type Component, type JSX } from "solid-js";
 import { Dynamic } from "solid-js/web";
 import type { Entry, PlacedEntry } from "../api/types";
-import { findProject } from "../layout/projects";
+import { findProject, isWritable } from "../layout/projects";
 import { openMenu, type Command } from "../components/menu";
 import { attempt } from "../components/toasts";
 import type { ListHandle } from "../components/virtual-list";
@@ -42,7 +42,7 @@ export function CollectionPage(props: CollectionPageProps) {
   const [renaming, setRenaming] = createSignal<string>();
   let listHandle: ListHandle | undefined;
   const open = (entry: Entry) => (props.onOpen ?? openEntry)(entry as PlacedEntry);
-  const canWrite = (entry: Entry) => findProject(entry.project!)?.role !== "viewer";
+  const canWrite = (entry: Entry) => isWritable(findProject(entry.project!));
   const baseCommands = createCommands({
     folder,
     selection,

@@ -45,6 +45,12 @@ export function createCommands(context: CommandContext) {
   /** Returns the selection, or just `entry` if it is not selected. */
   const targets = (entry?: Entry) => (entry && !selection.has(entry.id) ? [entry] : selection.entries());
 
+  /** A folder that the server shows in place is read-only, but its editors can still share it. */
+  function canShare(entry: Entry | FolderParams = folder.params()) {
+    const found = findProject(projectOf(entry, project()));
+    return context.canWrite() || (!!found?.in_place && found.role !== "viewer" && !folder.params().at);
+  }
+
   const run = {
     addFiles: () => shownFolder() && choose(shownFolder()!, "files"),
     newFolder: () => openDialog((close) => <NewFolderDialog folder={folder.params()} onClose={close} />),
@@ -88,7 +94,8 @@ export function createCommands(context: CommandContext) {
     },
     openHistory() {
       const { project, path } = folder.params();
-      if (project) attempt(async () => (await import("../history/moments")).openHistory(project, path));
+      if (project && !findProject(project)?.in_place)
+        attempt(async () => (await import("../history/moments")).openHistory(project, path));
     },
     star(entry: Entry) {
       attempt(() => toggleStar(projectOf(entry, project()), entry));
@@ -109,16 +116,17 @@ export function createCommands(context: CommandContext) {
     const star = isStarred(projectOf(entry, project()), entry) ? texts().unstar : texts().star;
     // Files only: a one-time link to a folder would let the recipient open just one file in it.
     const send: Command = { name: texts().send, icon: "send", run: () => run.send(entry) };
-    const singleCommands: Command[] = [
+    const shareCommands: Command[] = [
       { name: texts().share, icon: "people", key: "S", run: () => run.share(entry) },
       ...(entry.type === "file" ? [send] : []),
-      { name: star, icon: "star", run: () => run.star(entry) },
     ];
+    const toggle: Command = { name: star, icon: "star", run: () => run.star(entry) };
+    const copy: Command = { name: texts().copy, icon: "copy", run: () => run.moveOrCopy("copy", entry) };
     const writeCommands: Command[] = [
-      ...(isSingle ? singleCommands : []),
+      ...(isSingle ? [toggle] : []),
       { name: texts().rename, icon: "pencil", key: "F2", run: () => context.rename(entry) },
       { name: texts().move, icon: "move", key: "M", run: () => run.moveOrCopy("rename", entry) },
-      { name: texts().copy, icon: "copy", run: () => run.moveOrCopy("copy", entry) },
+      copy,
       { name: texts().remove, icon: "trash", key: "Del", isDangerous: true, run: () => run.remove(entry) },
     ];
     const readCommands: Command[] = [
@@ -127,7 +135,9 @@ export function createCommands(context: CommandContext) {
     ];
     if (isSingle && context.showDetails && entry.type === "file")
       readCommands.push({ name: texts().details, icon: "details", key: "I", run: context.showDetails });
-    const available = context.canWrite() ? [...readCommands, ...writeCommands] : readCommands;
+    const available = [...readCommands];
+    if (canShare(entry))
+      available.push(...(isSingle ? shareCommands : []), ...(context.canWrite() ? writeCommands : [copy]));
     return isSingle
       ? available
       : available.filter(({ name }) => name !== texts().open && name !== texts().rename);
@@ -141,7 +151,7 @@ export function createCommands(context: CommandContext) {
     { name: texts().newText, icon: "document", run: run.newText },
   ];
 
-  return { ...run, forEntry, addCommands, canWrite: context.canWrite, rename: context.rename };
+  return { ...run, forEntry, addCommands, canShare, canWrite: context.canWrite, rename: context.rename };
 }
 
 /** Downloads a single file directly, and folders or multiple files as a zip archive. */

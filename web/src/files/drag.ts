@@ -4,7 +4,7 @@
 import { createSignal } from "solid-js";
 import { isGuest } from "../router";
 import type { Entry } from "../api/types";
-import { findProject } from "../layout/projects";
+import { findProject, isWritable } from "../layout/projects";
 import { attempt } from "../components/toasts";
 import { hasFiles } from "../uploads/add";
 import { moveOrCopy, type Target } from "./changes";
@@ -72,12 +72,12 @@ export function dropHandlers(folder: () => DropTarget | undefined) {
 
 /** A drag copies if a modifier key is held, or if the user may not remove an entry from its project. */
 function shouldCopy(event: DragEvent): boolean {
-  const isReadOnly = (entry: Entry) => findProject(projectOf(entry, dragged!.project))?.role === "viewer";
+  const isReadOnly = (entry: Entry) => !isWritable(findProject(projectOf(entry, dragged!.project)));
   return event.ctrlKey || event.altKey || dragged!.entries.some(isReadOnly);
 }
 
 function ifWritable(folder: DropTarget | undefined): DropTarget | undefined {
-  return folder && !isGuest() && findProject(folder.project)?.role !== "viewer" ? folder : undefined;
+  return folder && !isGuest() && isWritable(findProject(folder.project)) ? folder : undefined;
 }
 
 /** Resets the drag state whenever a drag ends, even if it was canceled. */

@@ -4,7 +4,7 @@ import { Match, Show, Switch, createEffect, createMemo, createSignal, lazy, onCl
 import { route, navigate, folderUrl, pageUrl } from "../router";
 import type { Entry } from "../api/types";
 import { isDetailsOpen, toggleDetails } from "../details/visibility";
-import { findProject } from "../layout/projects";
+import { findProject, isWritable } from "../layout/projects";
 import { provideAddCommands } from "../layout/tab-bar";
 import { Skeleton, EmptyState, ErrorState } from "../components/states";
 import type { ListHandle } from "../components/virtual-list";
@@ -60,7 +60,7 @@ export function FilesPage() {
   }
 
   const isMissing = () => folder.problem()?.code === "not-found";
-  const canWrite = () => !isMissing() && (project()?.role ?? "viewer") !== "viewer";
+  const canWrite = () => !isMissing() && isWritable(project());
   createEffect(() => {
     const uploadTarget = { project: folder.params().project, path: path(), name: nameOf(path()) || name() };
     setShownFolder(canWrite() && !folder.params().at ? uploadTarget : undefined);

@@ -41,14 +41,16 @@ export function FolderHeader(props: FolderHeaderProps) {
           <Breadcrumbs project={props.project} folder={props.folder.params()} />
           <h1 class="truncate">{name()}</h1>
         </div>
-        <button
-          class="btn icon"
-          aria-label={texts().history}
-          title={`${texts().history} (H)`}
-          onClick={() => props.commands.openHistory()}
-        >
-          <Icon name="back" />
-        </button>
+        <Show when={!findProject(props.project)?.in_place}>
+          <button
+            class="btn icon"
+            aria-label={texts().history}
+            title={`${texts().history} (H)`}
+            onClick={() => props.commands.openHistory()}
+          >
+            <Icon name="back" />
+          </button>
+        </Show>
         <button
           class="btn icon"
           aria-label={texts().gallery}
@@ -67,14 +69,16 @@ export function FolderHeader(props: FolderHeaderProps) {
         >
           <Icon name="details" />
         </button>
-        <button
-          class="btn icon phone-only"
-          aria-label={texts().more}
-          onClick={(event) => openMenu(event, name(), phoneMenuCommands(props))}
-        >
-          <Icon name="more" />
-        </button>
-        <Show when={props.commands.canWrite()}>
+        <Show when={phoneMenuCommands(props).length > 0}>
+          <button
+            class="btn icon phone-only"
+            aria-label={texts().more}
+            onClick={(event) => openMenu(event, name(), phoneMenuCommands(props))}
+          >
+            <Icon name="more" />
+          </button>
+        </Show>
+        <Show when={props.commands.canShare()}>
           <button
             class="btn desktop-only"
             // Disabled for several entries: a link covers only one, and sharing the whole folder instead
@@ -85,6 +89,8 @@ export function FolderHeader(props: FolderHeaderProps) {
             <Icon name="people" />
             {texts().share}
           </button>
+        </Show>
+        <Show when={props.commands.canWrite()}>
           <button
             class="btn cta desktop-only"
             onClick={(event) => openMenu(event, texts().add, props.commands.addCommands())}
@@ -106,6 +112,9 @@ export function FolderHeader(props: FolderHeaderProps) {
             </a>
           )}
         </Show>
+        <Show when={findProject(props.project)?.in_place}>
+          <span class="tag">{texts().inPlace}</span>
+        </Show>
         <Show when={latestChange()}>
           {(change) => (
             <span class="tag now">
@@ -120,10 +129,8 @@ export function FolderHeader(props: FolderHeaderProps) {
 }
 
 /** Returns the commands that do not fit next to the name on a phone. */
-function phoneMenuCommands({ commands }: FolderHeaderProps): Command[] {
+function phoneMenuCommands({ commands, project }: FolderHeaderProps): Command[] {
   const share: Command = { name: texts().share, icon: "people", run: () => commands.share() };
-  return [
-    ...(commands.canWrite() ? [share] : []),
-    { name: texts().history, icon: "back", run: commands.openHistory },
-  ];
+  const history: Command = { name: texts().history, icon: "back", run: commands.openHistory };
+  return [...(commands.canShare() ? [share] : []), ...(findProject(project)?.in_place ? [] : [history])];
 }

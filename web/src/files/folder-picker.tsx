@@ -1,7 +1,7 @@
 // Picks a folder in any project. Recent targets come first, because people often reuse them.
 
 import { For, Show, createResource, createSignal, untrack } from "solid-js";
-import { findProject, projects } from "../layout/projects";
+import { findProject, isWritable, projects } from "../layout/projects";
 import { Dialog } from "../components/dialog";
 import { Icon } from "../components/icon";
 import { coreTexts } from "../i18n";
@@ -28,7 +28,9 @@ interface PickerProps {
 
 export function FolderPicker(props: PickerProps) {
   /** `undefined` shows the list of projects. */
-  const [current, setCurrent] = createSignal<FolderRef | undefined>(untrack(() => props.start));
+  const [current, setCurrent] = createSignal<FolderRef | undefined>(
+    untrack(() => (findProject(props.start.project)?.in_place ? undefined : props.start)),
+  );
   const [folders] = createResource(current, ({ project, path }) => listSubfolders(project, path));
   const name = (folder: FolderRef) =>
     displayName(nameOf(folder.path)) || findProject(folder.project)?.name || folder.project;
@@ -80,7 +82,7 @@ export function FolderPicker(props: PickerProps) {
         <Show
           when={current()}
           fallback={
-            <For each={projects().filter(({ role }) => role !== "viewer")}>
+            <For each={projects().filter(isWritable)}>
               {({ id, name }) => (
                 <FolderOption name={name} onOpen={() => setCurrent({ project: id, path: "" })} />
               )}

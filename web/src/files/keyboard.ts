@@ -89,7 +89,7 @@ export function createListKeyboard({
     h: commands.openHistory,
     i: toggleDetails,
     n: ifWritable(commands.newFolder),
-    s: ifWritable(() => commands.share(selection.entries()[0])),
+    s: () => commands.canShare(selection.entries()[0]) && commands.share(selection.entries()[0]),
     u: ifWritable(commands.addFiles),
     v: () => (toggleView?.(), keepFocus()),
   };

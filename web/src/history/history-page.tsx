@@ -11,7 +11,7 @@ import { createListKeyboard } from "../files/keyboard";
 import { FileList } from "../files/list";
 import { SelectionBar } from "../files/selection-bar";
 import { createSelection } from "../files/selection";
-import { findProject } from "../layout/projects";
+import { findProject, isWritable } from "../layout/projects";
 import { Icon } from "../components/icon";
 import { latestValue } from "../components/latest-value";
 import { openMenu } from "../components/menu";
@@ -53,7 +53,7 @@ export default function HistoryPage() {
     },
   );
   const [moments] = createResource(folderKey, ({ id, path }) => loadMoments(id, path));
-  const canRestore = () => project() !== undefined && project()!.role !== "viewer";
+  const canRestore = () => isWritable(project());
   const leave = () => goToTime(undefined);
   let listHandle: ListHandle | undefined;
 

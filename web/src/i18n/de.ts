@@ -70,6 +70,7 @@ export const core: CoreTexts = {
     folderHeader: {
       members: (n) => (n === 1 ? "Nur du" : `${n} Mitglieder`),
       manage: "Verwalten",
+      inPlace: "Schreibgeschützt",
       add: "Hinzufügen",
       gallery: "Bilderwand",
       more: "Befehle für diesen Ordner",
@@ -970,6 +971,8 @@ export const features: FeatureTexts = {
         `${user} verliert den Zugriff auf alles in „${project}“. Links dieser Person werden widerrufen, ihre Dateien bleiben.`,
       removed: (user) => `${user} entfernt`,
       project: "Projekt",
+      inPlaceNote:
+        "Dieses Projekt zeigt einen Ordner auf dem Server. Die Dateien lassen sich nur dort ändern. Larder sichert sie nicht und behält keine früheren Versionen.",
       homeNote: "„home“ gehört zum Server und lässt sich weder umbenennen noch löschen.",
       rename: "Umbenennen",
       renameTitle: "Projekt umbenennen",

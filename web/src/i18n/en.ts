@@ -72,6 +72,7 @@ export const core = {
     folderHeader: {
       members: (n: number) => (n === 1 ? "Only you" : `${n} members`),
       manage: "Manage",
+      inPlace: "Read-only",
       add: "Add",
       gallery: "Gallery",
       more: "Actions for this folder",
@@ -970,6 +971,8 @@ export const features = {
         `${user} will lose access to everything in “${project}”, and their links will be revoked. The files they added will stay.`,
       removed: (user: string) => `Removed ${user}`,
       project: "Project",
+      inPlaceNote:
+        "This project shows a folder on the server. Its files can only be changed there, and Larder keeps no backup or earlier versions of them.",
       homeNote: "“home” belongs to the server, so it can’t be renamed or deleted.",
       rename: "Rename",
       renameTitle: "Rename project",

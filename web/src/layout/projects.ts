@@ -17,6 +17,9 @@ export async function loadProjects() {
   setProjects(own.map((project) => known.get(JSON.stringify(project)) ?? project));
 }
 
+/** Returns true if the user can change the project's files. */
+export const isWritable = (project?: Project) => !!project && project.role !== "viewer" && !project.in_place;
+
 /** Finds a project by name or ID. */
 export function findProject(name: string): Project | undefined {
   return projects().find((project) => project.name === name || project.id === name);

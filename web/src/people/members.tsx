@@ -18,6 +18,9 @@ const texts = () => featureTexts().people.members;
 export function Members(props: { project: Project; path: string; isFolder: boolean; onClose: () => void }) {
   const [members] = createResource(() => props.project.id, loadMembers);
 
+  /** A folder that is shown in place cannot become a project of its own, so people get the whole project. */
+  const path = () => (props.project.in_place ? "" : props.path);
+
   function openProjectPage() {
     navigate(pageUrl("projects", props.project.id));
     props.onClose();
@@ -48,11 +51,9 @@ export function Members(props: { project: Project; path: string; isFolder: boole
       </ul>
       <Switch
         fallback={
-          <button class="btn wide" onClick={() => openInviteDialog(props.project, props.path)}>
+          <button class="btn wide" onClick={() => openInviteDialog(props.project, path())}>
             <Icon name="people" />
-            <span class="truncate">
-              {props.path ? texts().shareFolder : texts().invite(props.project.name)}
-            </span>
+            <span class="truncate">{path() ? texts().shareFolder : texts().invite(props.project.name)}</span>
           </button>
         }
       >

@@ -111,7 +111,12 @@ function SettingsCard(props: { project: Project }) {
   const openSettings = () =>
     openDialog((close) => <ProjectSettings project={props.project} onClose={close} />);
   return (
-    <Card title={texts().project} note={isOwner() && isHome() ? texts().homeNote : undefined}>
+    <Card
+      title={texts().project}
+      note={
+        props.project.in_place ? texts().inPlaceNote : isOwner() && isHome() ? texts().homeNote : undefined
+      }
+    >
       <Show when={isOwner() && !isHome()}>
         <Row text={props.project.name}>
           <button class="btn" onClick={() => rename(props.project)}>
@@ -137,7 +142,7 @@ function SettingsCard(props: { project: Project }) {
           </button>
         </Row>
       </Show>
-      <Show when={isOwner() && !isHome()}>
+      <Show when={isOwner() && !isHome() && !props.project.in_place}>
         <Row text={texts().deleteRow}>
           <button class="btn danger" onClick={() => deleteProject(props.project)}>
             {texts().delete}

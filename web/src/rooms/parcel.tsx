@@ -6,7 +6,7 @@ import type { Link, Project } from "../api/types";
 import { applyChanges } from "../files/changes";
 import { stemLength } from "../files/paths";
 import { formatDateTime } from "../format";
-import { projects } from "../layout/projects";
+import { isWritable, projects } from "../layout/projects";
 import { CopyField } from "../components/copy-field";
 import { copyToClipboard } from "../components/clipboard";
 import { Icon } from "../components/icon";
@@ -39,7 +39,7 @@ export function hasParcel(offerId: string): boolean {
 
 /** Returns the project that stores parcels, preferably one that no other user can see. */
 function parcelProject(): Project | undefined {
-  const writable = projects().filter(({ role }) => role !== "viewer");
+  const writable = projects().filter(isWritable);
   const rank = ({ role, members }: Project) => (role === "owner" ? 1 - 1 / members : members);
   return writable.sort((a, b) => rank(a) - rank(b))[0];
 }

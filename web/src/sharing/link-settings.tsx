@@ -21,7 +21,7 @@ const formatLimit = (bytes: number) => (bytes === DEFAULT_UPLOAD_BYTES ? "10 GiB
 
 interface SettingsProps {
   link: Link;
-  isFolder: boolean;
+  canUpload: boolean;
   /** Runs a change, and shows the message it returns. */
   onChange: (change: () => Promise<string | void>) => void;
 }
@@ -54,7 +54,7 @@ export function LinkSettings(props: SettingsProps) {
 
   return (
     <>
-      <Show when={props.isFolder}>
+      <Show when={props.canUpload}>
         <li>
           <Icon name="eye" />
           <span class="grow">{texts().can}</span>

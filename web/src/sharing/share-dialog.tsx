@@ -115,7 +115,11 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
                   )}
                 </Show>
               </li>
-              <LinkSettings link={shareLink()} isFolder={props.isFolder} onChange={runWithStatus} />
+              <LinkSettings
+                link={shareLink()}
+                canUpload={props.isFolder && !findProject(props.project)?.in_place}
+                onChange={runWithStatus}
+              />
             </ul>
           )}
         </Show>

@@ -182,6 +182,8 @@ function FileButtons(props: ViewerProps & { file: Entry; onSelect: () => void; o
     <>
       <Show when={props.commands.canWrite()}>
         <ToolbarButton name="star" isOn={hasStar()} onClick={() => props.commands.star(props.file)} />
+      </Show>
+      <Show when={props.commands.canShare(props.file)}>
         <ToolbarButton name="share" onClick={() => props.commands.share(props.file)} />
       </Show>
       <ToolbarButton
