@@ -311,6 +311,9 @@ def export(log, target):
         record = records.get(number, {"name": f"project ({number})"})
         if record.keys() & {"purge_at", "is_purged", "split_from"}:
             continue
+        if "shown_folder" in record:
+            problems.append(f"{record['name']}: the files are in {record['shown_folder']}")
+            continue
         path = child_path(target, record["name"])
         while os.path.lexists(path):
             path = target / f"{path.name} ({number})"

@@ -131,6 +131,15 @@ fn even_owners_cannot_write() {
 }
 
 #[test]
+fn moving_a_folder_into_its_own_project_keeps_the_files() {
+    let env = with_folder();
+    let _server = start_and_scan(&env);
+    let source = env.path("photos/2019/notes");
+    let output = env.run(&["copy", "--move", &source.display().to_string(), "photos/2019/"], TIMEOUT_S);
+    assert!(output.code() == 1 && source.exists(), "{output}");
+}
+
+#[test]
 fn changes_appear_and_a_restart_reads_only_what_changed() {
     let env = with_folder();
     let server = start_and_scan(&env);
