@@ -2,20 +2,26 @@
 
 use crate::context::CliContext;
 use larder_core::{ChunkId, Result};
-use larder_daemon::config::paths;
+use larder_daemon::config::{data_directory, paths};
 use larder_sync::SharedIds;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 /// The directory that holds the state of all pairs. This name is excluded from syncing, in case the directory
 /// is inside a synced folder.
 const STATE_DIR: &str = ".larder-sync";
 
-/// Returns the directory that holds the state of all synced folders.
+/// Returns the directory that holds the state of all synced folders. Root does not create it in another
+/// user's drive, such as that of the system service.
 pub fn state_directory(context: &CliContext) -> Option<PathBuf> {
-    match &context.options.data {
-        Some(data) => Some(data.join(STATE_DIR)),
-        None => Some(paths::user_data()?.join(STATE_DIR)),
+    if let Some(data) = &context.options.data {
+        let dir = data.join(STATE_DIR);
+        let has_root_state = dir.symlink_metadata().is_ok_and(|found| found.uid() == 0);
+        if has_root_state || data_directory::check_owner(data).is_ok() {
+            return Some(dir);
+        }
     }
+    Some(paths::user_data()?.join(STATE_DIR))
 }
 
 /// Returns the pool of IDs for new nodes that all of this user's synced folders and uploads share for

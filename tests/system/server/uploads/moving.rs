@@ -186,6 +186,21 @@ fn file_stays_if_its_deduplicated_copy_is_damaged() {
 }
 
 #[test]
+fn root_leaves_no_state_in_the_drive_of_another_user() {
+    if !is_root() {
+        return skip("changing an owner needs root");
+    }
+    let env = TestEnv::new();
+    let server = env.start();
+    let data = env.data_dir();
+    process::ok("chown", &["12345", text(&data.join("superblock")), text(&data.join("segments"))], TIMEOUT_S);
+    write(&env.path("notes"), "to do");
+    env.run(&["copy", text(&env.path("notes")), "home"], TIMEOUT_S).ok();
+    assert!(!data.join(".larder-sync").exists());
+    server.stop();
+}
+
+#[test]
 fn mounts_and_synced_folders_and_the_drive_are_left_alone() {
     if !can_mount() {
         return;
