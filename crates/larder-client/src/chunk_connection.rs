@@ -38,7 +38,7 @@ const BUFFER_BYTES: usize = 4 << 10;
 /// The maximum length of a text response.
 const MAX_TEXT_BYTES: usize = 64 << 10;
 /// The media type of IDs and chunks.
-const BINARY: &str = "application/octet-stream";
+pub(crate) const BINARY: &str = "application/octet-stream";
 
 type Socket = BufReader<Box<dyn Stream>>;
 

@@ -1,6 +1,6 @@
 //! Implements [`Origin`] over HTTP. Source: crates/larder-device-proto/PROTOCOL.md.
 
-use crate::chunk_connection::{ChunkConnections, ChunkFetch};
+use crate::chunk_connection::{BINARY, ChunkConnections, ChunkFetch};
 use crate::connection::{ApiClient, ApiRequest, CallOptions};
 use crate::known_hosts::KnownHosts;
 use crate::notification_stream::NotificationStream;
@@ -145,6 +145,16 @@ impl HttpOrigin {
             let is_png = has_media_type(head.response.headers(), "image/png");
             let media_type = if is_png { "image/png" } else { "image/jpeg" };
             client.collect(client.expect_type(head, media_type, options).await?).await
+        })
+    }
+
+    /// Checks that the server can read a chunk. Unlike a batch, this request fails with the server's reason.
+    pub(crate) fn check_chunk(&self, file: NodeId, id: &ChunkId) -> Result<()> {
+        let path = self.path(&format!("/nodes/{file}/chunks/{id}"));
+        let client = &self.connection;
+        client.block_on(async {
+            let head = client.send_raw(ApiRequest { path: &path, ..ApiRequest::default() }).await?;
+            client.expect_type(head, BINARY, CallOptions::default()).await.map(drop)
         })
     }
 

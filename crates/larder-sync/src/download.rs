@@ -196,6 +196,14 @@ impl<'a> Download<'a> {
         })
     }
 
+    /// Returns the file and, after [`Download::fetch`] has failed, a request's worth of missing chunks. They
+    /// include all that the last failed request did not receive.
+    pub fn interrupted_chunks(&self) -> (NodeId, Vec<ChunkId>) {
+        let missing = self.missing.lock();
+        let start = missing.len().saturating_sub(CHUNKS_PER_REQUEST);
+        (self.node, missing.range(start..).map(|wanted| wanted.id).collect())
+    }
+
     fn next_batch(&self) -> Option<Vec<MissingChunk>> {
         let mut missing = self.missing.lock();
         let count = missing.len().min(CHUNKS_PER_REQUEST);

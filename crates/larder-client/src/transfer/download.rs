@@ -103,6 +103,7 @@ impl Downloader<'_> {
         let id = self.retry(self.deadline(), || connection.request_file(project, &request))?.download_id;
         let transfer = Transfer {
             connection,
+            origin,
             project,
             id,
             download,
@@ -178,6 +179,7 @@ struct CommandState {
 /// A download in progress.
 struct Transfer<'a> {
     connection: &'a ApiClient,
+    origin: &'a HttpOrigin,
     project: &'a str,
     id: String,
     download: Download<'a>,
@@ -228,6 +230,11 @@ impl Transfer<'_> {
             let outcome = self.download.fetch(target.part.file(), connections, &|| self.wait_until_allowed());
             if self.download.received_bytes() > before {
                 deadline.record_progress();
+            } else if outcome
+                .as_ref()
+                .is_err_and(|error| error.is_transient() && !error.is_hosted_elsewhere())
+            {
+                self.check_readable()?;
             }
             let Err(error) = outcome else { return Ok(()) };
             wait(self.deps, error, deadline, |why| *self.stall_reason.lock() = Some(why)).map_err(
@@ -239,6 +246,19 @@ impl Transfer<'_> {
                 },
             )?;
             *self.stall_reason.lock() = None;
+        }
+    }
+
+    /// Fails if the download stalls because a chunk is damaged or gone. The server aborts its response at such
+    /// a chunk, which looks like a lost connection.
+    fn check_readable(&self) -> Result<()> {
+        let (file, ids) = self.download.interrupted_chunks();
+        match ids.iter().try_for_each(|id| self.origin.check_chunk(file, id)) {
+            Err(error) if error.kind() == ErrorKind::Corrupt => {
+                Err(Error::corrupt("the file is damaged on the server; run `larder admin scrub` there"))
+            }
+            Err(error) if error.kind() == ErrorKind::Conflict => Err(error),
+            _ => Ok(()),
         }
     }
 

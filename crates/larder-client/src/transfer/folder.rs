@@ -45,7 +45,8 @@ pub type OnDownloaded<'a> = &'a (dyn Fn(&str, Result<DownloadedFile>) + Sync);
 /// The following errors only skip the file if it is part of a folder:
 /// - `Invalid` if the source is not a regular file, or the destination exists and is not one.
 /// - `Conflict` if another command is downloading to the same destination.
-/// - `Corrupt` if the content repeatedly fails verification.
+///
+/// A file that is damaged on the server, or repeatedly fails verification, is always skipped.
 pub fn download(
     connect: &dyn Fn() -> Result<ApiClient>,
     from: &RemoteFile<'_>,
@@ -67,7 +68,10 @@ pub fn download(
     let to = if to.is_dir() { to.join(OsStr::from_bytes(name)) } else { to.to_owned() };
     if !node.is_folder() {
         let _peers = start_peers(node.size_bytes())?;
-        on_done(from.path, Ok(downloader.download(&node, from.path, Target::open(&to)?)?));
+        match downloader.download(&node, from.path, Target::open(&to)?) {
+            Err(error) if error.kind() != ErrorKind::Corrupt => return Err(error),
+            outcome => on_done(from.path, outcome),
+        }
         return Ok(());
     }
     let folder = FolderDownload { downloader, on_done };

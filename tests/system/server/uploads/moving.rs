@@ -156,9 +156,8 @@ fn file_larger_than_the_free_space_stays_until_there_is_room() {
     server.stop();
 }
 
-#[test]
-fn file_stays_if_its_deduplicated_copy_is_damaged() {
-    let env = TestEnv::new();
+/// Stores the file `old`, damages it on the disk, and returns its original content.
+fn store_damaged_file(env: &TestEnv) -> Vec<u8> {
     let server = env.start();
     let photo = Random::seeded().bytes(1 << 20);
     server.client().ok("PUT", "/dav/home/old", &[], &photo);
@@ -171,6 +170,29 @@ fn file_stays_if_its_deduplicated_copy_is_damaged() {
             write(&path, segment);
         }
     }
+    photo
+}
+
+#[test]
+fn download_skips_a_damaged_file() {
+    let env = TestEnv::new();
+    store_damaged_file(&env);
+    let server = env.start();
+    server.client().ok("PUT", "/dav/home/text", &[], b"text");
+    let to = env.path("copy");
+    for sources in [&["home"][..], &["home/old", "home/text"]] {
+        let output = env.run(&[&["copy"], sources, &[text(&to)]].concat(), TIMEOUT_S);
+        assert!(output.code() == 1 && output.stderr.contains("skipped old: the file is damaged"), "{output}");
+        assert!(!to.join("old").exists());
+        fs::remove_file(to.join("text")).expect("the other file was copied");
+    }
+    server.stop();
+}
+
+#[test]
+fn file_stays_if_its_deduplicated_copy_is_damaged() {
+    let env = TestEnv::new();
+    let photo = store_damaged_file(&env);
     let server = env.start();
     let tree = env.path("tree");
     write(&tree.join("photo"), &photo);
