@@ -138,6 +138,11 @@ pub(crate) async fn send_file_chunks(
             }));
         }
         let ids: Vec<ChunkId> = chunks.iter().map(|chunk| chunk.id).collect();
+        let hosted = shared.drive.hosted();
+        // The files of a shown folder are all on one disk, so one check covers them.
+        if hosted.is_in_place() && hosted.check_chunks(wanted[0].node, &ids).is_ok() {
+            return Ok((Frames::new(shared.drive.clone(), chunks, pin)?.read_in_place(), None));
+        }
         let missing: HashSet<ChunkId> = shared.drive.chunks().missing(&ids)?.into_iter().collect();
         chunks.iter_mut().for_each(|chunk| chunk.is_referenced &= !missing.contains(&chunk.id));
         build_frames(&shared.drive, chunks, pin)

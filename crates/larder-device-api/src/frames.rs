@@ -65,6 +65,8 @@ pub(crate) struct Frames {
     chunks: Vec<FrameChunk>,
     /// The encoding of each of the `chunks`.
     encodings: Vec<Encoding>,
+    /// See [`Frames::read_in_place`].
+    is_in_place: bool,
     /// Protects the chunks from being purged.
     _pin: SnapshotPin,
 }
@@ -115,7 +117,13 @@ impl Frames {
                 Some(len) => Encoding::Plain(len),
             });
         }
-        Ok(Self { drive, chunks, encodings, _pin: pin })
+        Ok(Self { drive, chunks, encodings, is_in_place: false, _pin: pin })
+    }
+
+    /// Reads the chunks from a shown folder without fetching them first. The chunks of a file that has changed
+    /// since its scan are reported as absent, so that the other files still arrive.
+    pub(crate) fn read_in_place(self) -> Self {
+        Self { is_in_place: true, ..self }
     }
 
     /// Returns the length of the response, which saves both ends from using chunked transfer encoding.
@@ -144,7 +152,11 @@ impl Frames {
                 Ok(None) | Err(_) => {}
             }
         }
-        if is_referenced && let Some(body) = existing(self.drive.contents().chunk_uncached(node, &id))? {
+        let read = || match self.drive.contents().chunk_uncached(node, &id) {
+            Err(error) if self.is_in_place && error.kind() == ErrorKind::Conflict => Ok(None),
+            outcome => existing(outcome),
+        };
+        if is_referenced && let Some(body) = read()? {
             let len = body.len();
             push_chunk(out, body, encoding);
             return Ok(len);
@@ -250,7 +262,7 @@ impl Progress {
     /// `None` if nothing is missing.
     fn start_fetch(&self) -> Option<PendingFetch> {
         let Frames { drive, chunks, .. } = &self.frames;
-        if !drive.hosted().may_fetch() {
+        if self.frames.is_in_place || !drive.hosted().may_fetch() {
             return None;
         }
         let rest = &chunks[self.position..];

@@ -1,6 +1,7 @@
 //! Tests folders that a server shows in place with `--show`.
 
 use crate::support::http::Client;
+use crate::support::proxy::Proxy;
 use crate::support::server::{Server, TestEnv};
 use crate::support::world::snapshot_tree;
 use crate::support::{eventually, missing_requirement, process, skip};
@@ -84,6 +85,30 @@ fn files_are_served_without_being_stored_or_changed() {
     assert!(on_disk() == before);
     fs::remove_file(env.path("photos/video")).expect("the file is removed");
     assert!(get(&server, "/dav/home/video") == video, "a copy in another project is stored");
+}
+
+#[test]
+fn small_files_are_downloaded_in_batches() {
+    let env = with_folder();
+    let names: Vec<String> = (0..300).map(|number| format!("file {number}")).collect();
+    for name in &names {
+        write(&env, name, name.as_bytes());
+    }
+    // inotify does not report a change through a link outside the folder.
+    fs::hard_link(env.path("photos/2019/notes"), env.path("link")).expect("the link is created");
+    let server = start_and_scan(&env);
+    fs::write(env.path("link"), "changed").expect("the file is written");
+    let proxy = Proxy::start(server.address());
+    let device = TestEnv::new();
+    device.log_in(proxy.address());
+    let to = device.path("copy");
+    let url = format!("http://{}", proxy.address());
+    let output = device.run(&["copy", "--server", &url, "photos", &to.display().to_string()], TIMEOUT_S);
+    for name in &names {
+        assert!(fs::read(to.join(name)).is_ok_and(|content| content == name.as_bytes()), "{name}: {output}");
+    }
+    assert!(output.code() == 1 && output.stderr.contains("skipped 2019/notes"), "{output}");
+    assert!(proxy.requests() < 50, "{} requests", proxy.requests());
 }
 
 #[test]
