@@ -135,6 +135,7 @@ impl Health {
             (HealthWarning::NotStored, !drive.unsaved().list().is_empty()),
             (HealthWarning::BackupLate, backup.role != Role::Replaced && backup.is_behind()),
             (HealthWarning::LowSpace, available_bytes < MIN_FREE_BYTES || is_full),
+            (HealthWarning::FolderMissing, self.opened.shown_folders.is_any_missing()),
             (HealthWarning::CertificateExpiring, expires_soon),
             (HealthWarning::LowOpenFileLimit, open_file_limit() < MIN_OPEN_FILES),
             (HealthWarning::NotifyFailing, notify_error.is_some()),

@@ -189,6 +189,8 @@ fn a_missing_disk_deletes_nothing() {
     let server = env.start();
     assert!(eventually(|| state(&env)["error"].is_string()));
     assert_eq!(status(&server, "GET", NOTES), 503);
+    let warns = || String::from_utf8_lossy(&get(&server, "/api/server/status")).contains("folder_missing");
+    assert!(warns());
 
     write(&env, "stray", b"in the mount point");
     assert!(eventually(|| state(&env)["error"].to_string().contains("1 of 1 files are missing")));
@@ -197,6 +199,7 @@ fn a_missing_disk_deletes_nothing() {
     fs::remove_dir_all(env.path("photos")).expect("the folder is removed");
     fs::rename(env.path("disk"), env.path("photos")).expect("the folder is renamed");
     assert!(eventually(|| state(&env)["complete"] == true));
+    assert!(!warns());
     assert_eq!((get(&server, NOTES), &state(&env)["read_bytes"]), (b"to do".to_vec(), &json!(0)));
     write(&env, "2019/notes", b"done");
     assert!(eventually(|| get(&server, NOTES) == b"done"));

@@ -5190,7 +5190,7 @@ export interface components {
             used: number;
             version: string;
             /** @description Problems that need an admin's attention, most urgent first. Empty if all is well. */
-            warnings: ("replaced" | "restore_point_view" | "missing_segments" | "damaged_files" | "backup_damaged" | "incomplete_scrub" | "not_stored" | "backup_late" | "low_space" | "certificate_expiring" | "low_open_file_limit" | "notify_failing")[];
+            warnings: ("replaced" | "restore_point_view" | "missing_segments" | "damaged_files" | "backup_damaged" | "incomplete_scrub" | "not_stored" | "backup_late" | "low_space" | "folder_missing" | "certificate_expiring" | "low_open_file_limit" | "notify_failing")[];
         };
         /** @description A browser session in which the user is logged in. */
         SessionEntry: {

@@ -520,6 +520,7 @@ export const features: FeatureTexts = {
         "Die Festplatte ist fast voll",
         "Lösche endgültig, was unter Gelöschte Dateien liegt, oder gib dem Server eine größere Festplatte.",
       ],
+      folder_missing: ["Ein Ordner fehlt", "Schließe seine Festplatte an. `larder status` nennt ihn."],
       certificate_expiring: [
         "Das Zertifikat endet bald und wurde nicht erneuert",
         "Erneuere es, sonst lehnen Browser und Geräte diesen Server ab. `larder status` zeigt den Tag.",

@@ -524,6 +524,7 @@ export const features = {
         "The disk is nearly full",
         "Permanently delete items in Deleted files, or give the server a larger disk.",
       ],
+      folder_missing: ["A shown folder is missing", "Connect its disk. `larder status` shows which folder."],
       certificate_expiring: [
         "The certificate expires soon and has not been renewed",
         "Renew it, or browsers and devices will refuse to connect. `larder status` shows the expiration date.",

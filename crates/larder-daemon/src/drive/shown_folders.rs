@@ -59,6 +59,11 @@ impl ShownFolders {
         self.0.lock().iter().map(|(dir, publication)| (dir.clone(), publication.status())).collect()
     }
 
+    /// Returns true if the disk of any folder is missing.
+    pub fn is_any_missing(&self) -> bool {
+        self.0.lock().values().any(Publication::is_missing)
+    }
+
     /// Stops the publishers, and waits for their threads.
     pub fn stop(&self) {
         let publications = std::mem::take(&mut *self.0.lock());

@@ -96,6 +96,7 @@ fn describe(warning: HealthWarning, larder: &str) -> (&'static str, String) {
         HealthWarning::NotStored => ("some files could not be stored", run("doctor")),
         HealthWarning::BackupLate => ("the backup is failing or late", run("backup status")),
         HealthWarning::LowSpace => ("the disk is nearly full", run("doctor")),
+        HealthWarning::FolderMissing => ("the disk of a shown folder is missing", run("status")),
         HealthWarning::CertificateExpiring => ("the certificate expires soon", run("status")),
         HealthWarning::LowOpenFileLimit => (
             "the open file limit is too low",

@@ -109,9 +109,10 @@ impl WarningStates {
             let begin_delay = match warning {
                 // This message could only arrive once it is no longer true.
                 HealthWarning::NotifyFailing => continue,
-                HealthWarning::BackupLate | HealthWarning::LowSpace | HealthWarning::NotStored => {
-                    TRANSIENT_DELAY
-                }
+                HealthWarning::BackupLate
+                | HealthWarning::LowSpace
+                | HealthWarning::NotStored
+                | HealthWarning::FolderMissing => TRANSIENT_DELAY,
                 _ => Duration::ZERO,
             };
             if !self.0.iter().any(|(known, _)| known == warning) {

@@ -72,6 +72,8 @@ pub enum HealthWarning {
     BackupLate,
     /// The disk is nearly full.
     LowSpace,
+    /// The disk of a folder that is shown in place is missing.
+    FolderMissing,
     /// The certificate expires soon and has not been renewed.
     CertificateExpiring,
     /// The process's open file limit is too low.

@@ -54,6 +54,11 @@ impl Publication {
         let scanning = Worker::spawn("larder-show", &shared, PublishState::scan_in_place)?;
         Ok(Self { shared, _workers: vec![scanning] })
     }
+
+    /// Returns true if the last scan of a shown folder found its disk missing. Does not access the folder.
+    pub fn is_missing(&self) -> bool {
+        self.shared.is_missing.load(Ordering::Relaxed)
+    }
 }
 
 impl PublishState {
