@@ -234,6 +234,7 @@ fn restore_needs_salvage_to_skip_lost_data() {
     assert_eq!(get(&mut server.client(), "letter"), b"before the damage");
     let log = replacement.log();
     assert!(log.contains("Restored the drive as of") && log.contains("Lost     log/"), "{log}");
+    assert!(log.contains("`larder restore --local`"), "{log}");
     server.stop();
 }
 

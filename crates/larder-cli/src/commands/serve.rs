@@ -58,6 +58,12 @@ pub fn serve(context: &CliContext, options: &ServerOptions, mount: Option<MountP
         let confirm = |question: &str| prompt::confirm(&escape::line(question));
         if let Some(restored) = start::restore(&store, &backup, at, prompt::backup_key, confirm)? {
             crate::backup::report_restore(&store, &restored, backup.should_salvage)?;
+            if at.is_none() {
+                eprintln!(
+                    "Mounts return to the restored state when they reconnect. On each device, `larder \
+                     deleted --local` then lists newer files, and `larder restore --local` uploads them"
+                );
+            }
         }
     } else if backup.should_salvage {
         return Err(Error::invalid("--salvage requires --restore-from"));
