@@ -83,3 +83,14 @@ test("a missing folder leads to Deleted files, and offers no changes", async () 
   await page.getByRole("main").getByRole("link", { name: "Deleted files" }).click();
   await page.getByRole("heading", { level: 1, name: "Deleted files" }).waitFor();
 });
+
+test("rows do not overlap after a phone is rotated", async () => {
+  const page = await open("home", { viewport: { width: 844, height: 390 } });
+  await page.getByText("Zoo").waitFor();
+  await page.setViewportSize({ width: 390, height: 844 });
+  await page.waitForFunction(() => {
+    const rows = document.querySelectorAll(".virtual-row");
+    const [first, second] = [...rows].map((row) => row.getBoundingClientRect());
+    return first.bottom <= second.top;
+  });
+});

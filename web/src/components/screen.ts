@@ -1,7 +1,15 @@
-let phoneQuery: MediaQueryList | undefined;
+import { createSignal } from "solid-js";
 
-/** Whether the styles use the phone layout. Cheap enough to call for every row while scrolling. */
+let matchesPhone: (() => boolean) | undefined;
+
+/** Whether the styles use the phone layout. Reactive, because rotating a phone can change the layout. */
 export function isPhone(): boolean {
-  phoneQuery ??= matchMedia("(max-width: 700px)");
-  return phoneQuery.matches;
+  matchesPhone ??= watchQuery(matchMedia("(max-width: 700px)"));
+  return matchesPhone();
+}
+
+function watchQuery(query: MediaQueryList) {
+  const [matches, setMatches] = createSignal(query.matches);
+  query.addEventListener("change", (event) => setMatches(event.matches));
+  return matches;
 }
