@@ -4,7 +4,7 @@
 use crate::context::CliContext;
 use crate::sync_state::state_directory;
 use larder_core::{Error, Result};
-use larder_daemon::config::paths;
+use larder_daemon::config::{SYSTEM_CONFIG_FILE, paths};
 use larder_daemon::control::publication;
 use larder_daemon::drive::mount_table;
 use larder_sync::folder::MARKER_FILE;
@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 
 /// The number of hexadecimal digits in an encryption key or a backup key.
 const KEY_DIGITS: usize = 64;
-/// Larger files are not checked for a key. This leaves room for whitespace around the digits.
-const MAX_KEY_FILE_BYTES: u64 = 128;
+/// Larger files are not checked for a key. This leaves room for an RSA key with its certificate chain.
+const MAX_KEY_FILE_BYTES: u64 = 16 * 1024;
 
 /// The paths that are known to be in use, each with a description.
 pub(super) struct MoveGuard(Vec<(PathBuf, String)>);
@@ -41,8 +41,10 @@ impl MoveGuard {
             context.options.config.clone(),
             context.store().ok().and_then(|store| store.encryption_key),
         ];
-        for path in own.into_iter().flatten().filter_map(|path| path.canonicalize().ok()) {
-            in_use.push((path, "used by Larder itself".to_owned()));
+        for path in own.into_iter().flatten().chain(tls_files(context)) {
+            for part in target_and_links(&path) {
+                in_use.push((part, "used by Larder itself".to_owned()));
+            }
         }
         Ok(Self(in_use))
     }
@@ -60,6 +62,33 @@ impl MoveGuard {
     }
 }
 
+/// Returns the TLS files that any configuration file names. The server may use a different configuration file
+/// than this command does.
+fn tls_files(context: &CliContext) -> Vec<PathBuf> {
+    let configs = [context.options.config.clone(), paths::user_config(), Some(SYSTEM_CONFIG_FILE.into())];
+    let mut files = Vec::new();
+    for text in configs.into_iter().flatten().filter_map(|path| fs::read_to_string(path).ok()) {
+        let settings: toml::Table = toml::from_str(&text).unwrap_or_default();
+        for key in ["tls-cert", "tls-key"] {
+            files.extend(settings.get(key).and_then(toml::Value::as_str).map(PathBuf::from));
+        }
+    }
+    files
+}
+
+/// Returns the target of `path`, and the components of `path` that are symlinks.
+fn target_and_links(path: &Path) -> Vec<PathBuf> {
+    let locate = |link: &Path| Some(link.parent()?.canonicalize().ok()?.join(link.file_name()?));
+    let links = path.ancestors().filter(|part| part.is_symlink()).filter_map(locate);
+    links.chain(path.canonicalize().ok()).collect()
+}
+
+/// Describes the PEM block that `line` starts, if a server could need it for TLS. Source: RFC 7468.
+fn recognize_pem(line: &str) -> Option<&'static str> {
+    let label = line.strip_prefix("-----BEGIN ")?.trim_end().strip_suffix("-----")?;
+    (label.ends_with("PRIVATE KEY") || label == "CERTIFICATE").then_some("a private key or a certificate")
+}
+
 /// Recognizes a protected path by its content, which also works for the drives of other users.
 fn recognize(path: &Path) -> Option<&'static str> {
     let metadata = path.symlink_metadata().ok()?;
@@ -68,7 +97,9 @@ fn recognize(path: &Path) -> Option<&'static str> {
         let text = fs::read_to_string(path).ok()?;
         let is_key =
             text.trim().len() == KEY_DIGITS && text.trim().bytes().all(|byte| byte.is_ascii_hexdigit());
-        return is_key.then_some("possibly an encryption key");
+        return is_key
+            .then_some("possibly an encryption key")
+            .or_else(|| text.lines().find_map(recognize_pem));
     }
     if !metadata.is_dir() {
         return None;

@@ -246,6 +246,31 @@ fn mounts_and_synced_folders_and_the_drive_are_left_alone() {
 }
 
 #[test]
+fn tls_files_are_left_alone() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let kept = [
+        ("tls/configured-key", "unrecognizable"),
+        ("tls/configured-cert", "unrecognizable"),
+        ("tls/pkcs8", "-----BEGIN PRIVATE KEY-----\n"),
+        ("tls/sec1", "Bag Attributes\r\n-----BEGIN EC PRIVATE KEY-----\r\n"),
+        ("tls/chain", "-----BEGIN CERTIFICATE-----\n"),
+    ];
+    for (name, content) in kept {
+        write(&env.path(name), content);
+    }
+    write(&env.path("tls/notes"), "Keys start with -----BEGIN PRIVATE KEY-----\n");
+    let (folder, config) = (env.path("tls"), env.path("tls.toml"));
+    std::os::unix::fs::symlink("configured-cert", folder.join("link")).expect("the link is created");
+    let settings = format!("tls-key = '{0}/configured-key'\ntls-cert = '{0}/link'", folder.display());
+    fs::write(&config, settings).expect("the file is written");
+    let output = env.run(&["copy", "--move", text(&folder), "home", "--config", text(&config)], TIMEOUT_S);
+    assert!(output.code() == 1 && !folder.join("notes").exists(), "{output}");
+    assert!(folder.join("link").exists() && kept.iter().all(|(name, _)| env.path(name).exists()), "{output}");
+    server.stop();
+}
+
+#[test]
 fn published_folder_is_left_alone_even_by_another_user() {
     let env = TestEnv::new();
     let server = env.start();
