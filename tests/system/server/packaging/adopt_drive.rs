@@ -21,6 +21,7 @@ const SETUP_SCRIPT: &str = r#"
         > programs/runuser
     chmod +x programs/runuser
     touch stop
+    fake_drive() { for d; do mkdir -p $d/segments; chmod 700 $d; echo LRDSUPER > $d/superblock; done; }
     export PATH="$PLACE/programs:$PATH" SUDO_USER=anna
 "#;
 
@@ -93,7 +94,8 @@ fn adoption_does_not_lock_out_other_machines() {
 fn adoption_saves_the_notify_setting_where_only_root_can_read_it() {
     run_script(
         r#"
-        mkdir -p home/.local/share/larder/segments /etc/larder
+        fake_drive home/.local/share/larder
+        mkdir /etc/larder
         printf 'LARDER_NOTIFY=old\nAWS_ACCESS_KEY_ID=id\n' > /etc/larder/environment
         chmod 644 /etc/larder/environment
         command='mail -s "$USER `date`" a\b'
@@ -109,7 +111,7 @@ fn adoption_saves_the_notify_setting_where_only_root_can_read_it() {
 fn drive_replaced_by_a_symlink_is_not_adopted() {
     run_script(
         r#"
-        mkdir -p home/.local/share/larder/segments private
+        fake_drive home/.local/share/larder private
         echo 'cd "$PLACE/home/.local/share"; mv larder away; ln -s "$PLACE/private" larder' > stop
         if larder up --service 2> refused; then exit 1; fi
         grep "replaced by a symlink" refused
@@ -130,7 +132,7 @@ fn drive_on_another_disk_stays_there() {
         grep "would be created on the system disk" refused
 
         mount -t tmpfs disk $disk
-        mkdir -p $disk/larder/segments
+        fake_drive $disk/larder
         larder up --service --data $disk/larder
         [ "$(readlink /var/lib/larder) $(stat -c %U $disk/larder/segments)" = "$disk/larder larder" ]
         grep "RequiresMountsFor=.$disk.$" /etc/systemd/system/larder.service.d/data-disk.conf
@@ -149,7 +151,9 @@ fn drive_on_another_disk_stays_there() {
 fn drive_moves_to_a_disk_at_the_service_directory_only_if_it_fits() {
     run_script(
         r#"
-        mkdir /var/lib/larder data/segments
+        fake_drive data
+        chown -R anna data
+        mkdir /var/lib/larder
         mount -t tmpfs -o size=1M disk /var/lib/larder
         head -c 2M /dev/urandom | tee expected > data/segments/1
         refused larder up --service --data data
@@ -158,7 +162,8 @@ fn drive_moves_to_a_disk_at_the_service_directory_only_if_it_fits() {
         mount -o remount,size=4M /var/lib/larder
         larder up --service --data data
         cmp expected /var/lib/larder/segments/1
-        [ "$(ls -A /var/lib/larder) $(stat -c %U:%a /var/lib/larder)" = "segments larder:700" ]
+        [ "$(ls -A /var/lib/larder | xargs)" = "segments superblock" ]
+        [ "$(stat -c %U:%a /var/lib/larder)" = larder:700 ]
         [ ! -e data ]
         "#,
     );
@@ -170,11 +175,76 @@ fn path_on_another_disk_replaced_by_a_symlink_is_not_adopted() {
         r#"
         mkdir /var/lib/disk
         mount -t tmpfs disk /var/lib/disk
-        mkdir -p /var/lib/disk/anna/larder/segments private/larder/segments
+        fake_drive /var/lib/disk/anna/larder private/larder
         echo 'cd /var/lib/disk; mv anna away; ln -s "$PLACE/private" anna' > stop
         refused larder up --service --data /var/lib/disk/anna/larder 2> refused
         grep "replaced by a symlink" refused
         [ "$(stat -c %U private/larder)" = root ]
+        "#,
+    );
+}
+
+#[test]
+fn parent_replaced_by_a_symlink_does_not_redirect_the_move() {
+    run_script(
+        r#"
+        fake_drive home/.local/share/larder private/larder
+        echo 'cd "$PLACE/home/.local"; mv share away; ln -s "$PLACE/private" share' > stop
+        refused larder up --service 2> refused
+        grep "replaced by a symlink" refused
+        [ "$(stat -c %U private/larder)" = root ]
+        "#,
+    );
+}
+
+#[test]
+fn directory_that_only_resembles_a_drive_is_not_adopted() {
+    run_script(
+        r#"
+        disk=/var/lib/disk
+        mkdir -p $disk home/.local/share
+        mount -t tmpfs disk $disk
+        ln -s $disk home/.local/share/larder
+        for flaw in "rm superblock" "echo other text > superblock" "chmod 1777 ." "chown anna superblock"; do
+            fake_drive $disk
+            (cd $disk; eval "$flaw")
+            for options in "" "--data $disk"; do
+                refused larder up --service $options 2> refused
+                grep "neither empty nor a private drive" refused
+                [ "$(stat -c %U $disk/segments)" = root ]
+            done
+        done
+        "#,
+    );
+}
+
+#[test]
+fn drive_of_the_service_is_replaced_only_if_it_is_unused() {
+    run_script(
+        r#"
+        # The service's user must be able to run the binary, and to look for its configuration.
+        chmod 755 . home
+        touch programs/larder
+        mount --bind /usr/sbin/larder programs/larder
+        larder up --no-mount --daemon --listen 127.0.0.1:0 --data new
+        larder stop --data new
+        fake_drive data
+        adopt_after() {
+            rm -rf /var/lib/larder
+            cp -a new /var/lib/larder
+            for change; do larder $change --data /var/lib/larder || exit 1; done
+            chown -R larder: /var/lib/larder
+            larder up --service --data data 2> output
+        }
+        refused adopt_after "user add ben"
+        grep "already has a drive" output
+        refused adopt_after "project add taxes"
+        grep "already has a drive" output
+        refused adopt_after "project add taxes" "project remove taxes"
+        grep "already has a drive" output
+
+        adopt_after
+        grep "moved .* to /var/lib/larder.unused" output
         "#,
     );
 }

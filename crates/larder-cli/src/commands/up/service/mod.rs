@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 ///
 /// # Errors
 /// `Denied` if not run as root, or if the service could not access a directory; `NotFound` if there is no
-/// drive or no service; `Exists` if the service has another drive with files; `Invalid` if other machines
+/// drive or no service; `Exists` if the service has another drive in use; `Invalid` if other machines
 /// would lose access; errors from stopping, moving and starting.
 pub fn hand_over(context: &CliContext, options: &ServerOptions) -> Result<()> {
     if !rustix::process::geteuid().is_root() {

@@ -7,18 +7,22 @@ use super::system::{
     SERVICE_USER, check_reachable, create_on_other_disk, is_on_other_disk, mount_point, run, run_as_service,
 };
 use larder_core::{Error, Result};
-use larder_daemon::config::data_directory::{create_private, has_unrelated_files};
+use larder_daemon::actor::user_name;
+use larder_daemon::config::data_directory::create_private;
 use larder_daemon::config::paths::{SERVICE_DATA, SERVICE_DISK_DROP_IN, contains_drive};
 use larder_daemon::control::client;
 use larder_daemon::control::status::StatusResponse;
+use serde_json::Value;
 use std::fs::{self, File, Permissions};
-use std::io;
+use std::io::{self, Read};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 /// The name of a drive's copy until it is complete.
 const COPY_NAME: &str = "larder.new";
+/// The first bytes of a superblock. Source: docs/format/drive.md.
+const SUPERBLOCK_MAGIC: [u8; 8] = *b"LRDSUPER";
 
 /// Where a drive is, and where it will be.
 pub struct Placement {
@@ -46,9 +50,14 @@ impl Placement {
                 ));
             }
             create_on_other_disk(data)?;
-            check_no_other_files(data)?;
         }
         let from = data.canonicalize().map_err(io_error(data))?;
+        if is_default {
+            // The user controls where this path leads, so even an empty directory may be somebody else's.
+            check_drive(&from, &from)?;
+        } else {
+            check_drive_or_empty(&from, &from)?;
+        }
         let service_data = Path::new(SERVICE_DATA);
         let is_current = service_data.canonicalize().is_ok_and(|current| current == from);
         if !is_current {
@@ -58,7 +67,7 @@ impl Placement {
             from.clone()
         } else if is_disk_at_service_data() {
             if !service_data.join(COPY_NAME).exists() {
-                check_no_other_files(service_data)?;
+                check_drive_or_empty(service_data, service_data)?;
             }
             service_data.to_owned()
         } else if !is_on_other_disk(&from) {
@@ -84,10 +93,13 @@ impl Placement {
     pub fn apply(&self) -> Result<()> {
         let service_data = Path::new(SERVICE_DATA);
         if self.from != self.to {
+            let (_parent, parent_path) = pin(self.from.parent().unwrap_or(&self.from))?;
+            let pinned = parent_path.join(self.from.file_name().unwrap_or_default());
+            check_drive_or_empty(&pinned, &self.from)?;
             if self.to == service_data && !is_disk_at_service_data() {
                 rename_unused()?;
             }
-            move_drive(&self.from, &self.to)?;
+            move_drive(&pinned, &self.from, &self.to)?;
         }
         if self.to == service_data && service_data.is_symlink() {
             // systemd would give the service ownership of everything under the link's target.
@@ -150,15 +162,51 @@ fn is_disk_at_service_data() -> bool {
     !service_data.is_symlink() && mount_point(service_data) == service_data
 }
 
-fn check_no_other_files(dir: &Path) -> Result<()> {
-    if has_unrelated_files(dir).map_err(io_error(dir))? {
-        return Err(Error::exists(format!("{} contains other files", dir.display()))
-            .with_hint("the drive needs a directory of its own, such as /mnt/data/larder"));
+/// Checks that root may move `dir` or change its owner. Errors refer to the directory as `shown`.
+fn check_drive_or_empty(dir: &Path, shown: &Path) -> Result<()> {
+    if dir.is_symlink() {
+        return Err(replaced_error(shown));
+    }
+    for entry in fs::read_dir(dir).map_err(io_error(shown))? {
+        let name = entry.map_err(io_error(shown))?.file_name();
+        if name != "lost+found" && name != "lock" {
+            return check_drive(dir, shown);
+        }
     }
     Ok(())
 }
 
-/// Checks that the drive of the service has no files, so that the drive in `replacement` can take its place.
+/// Checks that `dir` is private, and that its owner has created a drive in it. File names prove nothing,
+/// because anyone can create them in a shared directory.
+fn check_drive(dir: &Path, shown: &Path) -> Result<()> {
+    let metadata = dir.symlink_metadata().map_err(io_error(shown))?;
+    let is_service = |uid| user_name(uid) == SERVICE_USER;
+    let is_drive = match superblock_owner(dir) {
+        // An interrupted change of owner reaches the superblock before the directory.
+        Some(owner) => owner == metadata.uid() || is_service(owner),
+        // The service may have been stopped while it was creating or restoring its drive.
+        None => is_service(metadata.uid()) && contains_drive(dir),
+    };
+    if is_drive && metadata.mode() & 0o777 == 0o700 {
+        return Ok(());
+    }
+    Err(Error::exists(format!("{} is neither empty nor a private drive", shown.display())).with_hint(
+        "the drive needs a directory of its own, such as /mnt/data/larder; an existing drive's directory \
+         must have mode 700, and the same owner as its files",
+    ))
+}
+
+/// Returns the owner of the superblock in `dir`, or `None` if that file is not a superblock.
+fn superblock_owner(dir: &Path) -> Option<u32> {
+    let path = dir.join("superblock");
+    let metadata = path.symlink_metadata().ok().filter(fs::Metadata::is_file)?;
+    let mut magic = [0; SUPERBLOCK_MAGIC.len()];
+    File::open(path).ok()?.read_exact(&mut magic).ok()?;
+    (magic == SUPERBLOCK_MAGIC).then_some(metadata.uid())
+}
+
+/// Checks that nobody has added files, users or projects to the service's drive, so that the drive in
+/// `replacement` can take its place.
 fn check_unused(replacement: &Path) -> Result<()> {
     if replacement.starts_with(SERVICE_DATA) {
         return Err(Error::invalid(format!("{} is inside {SERVICE_DATA}", replacement.display()))
@@ -167,32 +215,49 @@ fn check_unused(replacement: &Path) -> Result<()> {
     if !contains_drive(Path::new(SERVICE_DATA)) {
         return Ok(());
     }
-    let binary = std::env::current_exe().map_err(|e| Error::io("locating the larder binary", e))?;
-    let binary = binary.display().to_string();
-    // Run as the service's user, because root refuses to open another user's drive.
-    let status = run_as_service(&[&binary, "status", "--json", "--data", SERVICE_DATA])?;
-    let status = serde_json::from_slice(&status).map_err(|e| Error::internal("status").with_source(e))?;
-    let StatusResponse { nodes, .. } = client::decode(&status)?;
-    // The root folder counts as one node.
-    if nodes <= 1 {
+    let StatusResponse { nodes, .. } = client::decode(&query_service(&["status"])?)?;
+    let count = |command: &[&str]| query_service(command).map(|list| list.as_array().map(Vec::len));
+    // A new drive has the user `admin` and the project `home`, whose root folder counts as one node.
+    if nodes <= 1
+        && count(&["user", "list"])?.is_some_and(|users| users <= 1)
+        && count(&["project", "list"])? == Some(1)
+        && count(&["project", "list", "--deleted"])? == Some(0)
+    {
         return Ok(());
     }
-    let message = format!("the service already has a drive with files, in {SERVICE_DATA}");
+    let message = format!("the service already has a drive with files, users or projects, in {SERVICE_DATA}");
     Err(Error::exists(message)
         .with_hint("mount that drive with `larder mount 127.0.0.1:4918`, and copy the files over"))
 }
 
-/// Gives `dir` and its contents to the service's user. The drive's previous owner could replace any part of
-/// the path with a symlink, so this works on the open directory.
-fn change_owner(dir: &Path) -> Result<()> {
+/// Runs a `larder` command on the service's drive, and returns its JSON output.
+fn query_service(command: &[&str]) -> Result<Value> {
+    let binary = std::env::current_exe().map_err(|e| Error::io("locating the larder binary", e))?;
+    let binary = binary.display().to_string();
+    let mut arguments = vec![binary.as_str()];
+    arguments.extend_from_slice(command);
+    arguments.extend(["--json", "--data", SERVICE_DATA]);
+    // Run as the service's user, because root refuses to open another user's drive.
+    let output = run_as_service(&arguments)?;
+    serde_json::from_slice(&output).map_err(|e| Error::internal(command.join(" ")).with_source(e))
+}
+
+/// Opens `dir`, and returns a path that leads to it for as long as it is open. The drive's previous owner
+/// could replace any part of the original path with a symlink.
+fn pin(dir: &Path) -> Result<(File, PathBuf)> {
     let handle = File::open(dir).map_err(io_error(dir))?;
     let handle_path = format!("/proc/{}/fd/{}", std::process::id(), handle.as_raw_fd());
     if fs::read_link(&handle_path).map_err(io_error(dir))? != dir {
         return Err(replaced_error(dir));
     }
-    let contents = format!("{handle_path}/.");
-    check_no_other_files(Path::new(&contents))?;
-    run("chown", &["-R", &format!("{SERVICE_USER}:"), &contents]).map(drop).map_err(|error| {
+    Ok((handle, format!("{handle_path}/.").into()))
+}
+
+/// Gives `dir` and its contents to the service's user.
+fn change_owner(dir: &Path) -> Result<()> {
+    let (_handle, pinned) = pin(dir)?;
+    check_drive_or_empty(&pinned, dir)?;
+    run("chown", &["-R", &format!("{SERVICE_USER}:"), &pinned.to_string_lossy()]).map(drop).map_err(|error| {
         error.context(dir.display()).with_hint("the drive needs a writable Linux file system, such as ext4")
     })
 }
@@ -204,10 +269,18 @@ fn replaced_error(dir: &Path) -> Error {
 /// Moves the service's unused drive, or its link to a drive, out of the way.
 fn rename_unused() -> Result<()> {
     let service_data = Path::new(SERVICE_DATA);
-    match fs::rename(service_data, unused_name(&service_data.with_extension("unused"))) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(Error::io(SERVICE_DATA, e)),
-        _ => Ok(()),
+    let unused = unused_name(&service_data.with_extension("unused"));
+    match fs::rename(service_data, &unused) {
+        Ok(()) => report_unused(&unused),
+        Err(e) if e.kind() == io::ErrorKind::NotFound => {}
+        Err(e) => return Err(Error::io(SERVICE_DATA, e)),
     }
+    Ok(())
+}
+
+/// Reports a rename immediately, because a later step may fail.
+fn report_unused(unused: &Path) {
+    eprintln!("larder: moved the previous contents of {SERVICE_DATA} to {}", unused.display());
 }
 
 /// Returns `path`, with a number appended if it exists.
@@ -218,11 +291,12 @@ fn unused_name(path: &Path) -> PathBuf {
 }
 
 /// Moves a drive. Across file systems, the original is only removed once the copy is complete and durable.
-fn move_drive(from: &Path, to: &Path) -> Result<()> {
+/// Errors refer to `from` as `shown`.
+fn move_drive(from: &Path, shown: &Path, to: &Path) -> Result<()> {
     let is_mount_point = to.exists();
     match fs::rename(from, to) {
         Err(e) if is_mount_point || e.kind() == io::ErrorKind::CrossesDevices => {}
-        moved => return moved.map_err(|e| Error::io(format!("move {}", from.display()), e)),
+        moved => return moved.map_err(|e| Error::io(format!("move {}", shown.display()), e)),
     }
     if is_mount_point {
         fs::set_permissions(to, Permissions::from_mode(0o700)).map_err(io_error(to))?;
@@ -233,22 +307,29 @@ fn move_drive(from: &Path, to: &Path) -> Result<()> {
     let temp_name = temp.display().to_string();
     if let Err(error) = run("cp", &["-a", "--sparse=always", "-T", &from.to_string_lossy(), &temp_name]) {
         let _ = fs::remove_dir_all(&temp);
-        return Err(error.with_hint(format!("the drive is stopped, and still in {}", from.display())));
+        return Err(error.with_hint(format!("the drive is stopped, and still in {}", shown.display())));
     }
     if temp.is_symlink() {
         fs::remove_file(&temp).map_err(io_error(&temp))?;
-        return Err(replaced_error(from));
+        return Err(replaced_error(shown));
     }
     run("sync", &["-f", &temp_name])?;
     if is_mount_point {
-        move_entries(to, &unused_name(&to.join("unused")))?;
+        let unused = unused_name(&to.join("unused"));
+        move_entries(to, &unused)?;
+        if unused.exists() {
+            report_unused(&unused);
+        }
+        let owner = temp.metadata().map_err(io_error(&temp))?.uid();
         move_entries(&temp, to)?;
         fs::remove_dir_all(&temp).map_err(io_error(&temp))?;
+        // As after a rename, the directory has the same owner as the drive's files.
+        std::os::unix::fs::chown(to, Some(owner), None).map_err(io_error(to))?;
     } else {
         fs::rename(&temp, to).map_err(io_error(&temp))?;
     }
     run("sync", &["-f", &to.to_string_lossy()])?;
-    fs::remove_dir_all(from).map_err(|e| Error::io(format!("remove {}", from.display()), e))
+    fs::remove_dir_all(from).map_err(|e| Error::io(format!("remove {}", shown.display()), e))
 }
 
 /// Moves the files of a drive from `from` to `to`, on the same file system.
