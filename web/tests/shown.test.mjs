@@ -31,10 +31,19 @@ test("the owner of a shown folder can share and copy, but is offered no edits", 
   assert.equal(await button("Add").count(), 0);
   await page.getByText("Read-only").waitFor();
 
+  await page.getByRole("menuitem", { name: "Copy to" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "home" }).click();
+  await button("Copy here").click();
+  await button("Undo").waitFor();
+
+  await button("More for Trip").click();
   await share.click();
   await page
     .getByRole("dialog")
     .getByRole("button", { name: /Invite/ })
     .waitFor();
+
+  await rm(join(disk, "archive/Trip"), { recursive: true });
+  assert.equal(await page.evaluate(async () => (await fetch("/dav/home/Trip/plan.txt")).text()), "north");
   assertNoFaults(page);
 });

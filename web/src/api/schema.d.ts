@@ -1038,8 +1038,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Adds, replaces, deletes and renames files, either individually or atomically.
-         * @description Owners and editors of the project.
+         * Changes files individually or atomically, which needs write access except to copy them out.
+         * @description Members of the project.
          */
         post: operations["post_api_projects_project_changes"];
         delete?: never;
@@ -1160,9 +1160,9 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Adds, replaces, deletes and renames files, either individually or atomically.
+         * Changes files individually or atomically, which needs write access except to copy them out.
          * @deprecated
-         * @description Owners and editors of the project.
+         * @description Members of the project.
          */
         post: operations["post_api_projects_project_files_update"];
         delete?: never;

@@ -97,12 +97,22 @@ impl FileResult {
 
 /// Applies the changes in the request.
 pub(crate) fn update(call: &ApiCall) -> HandlerResult {
-    let FileChanges { deltas, atomic } = call.json()?;
+    let changes = call.json::<FileChanges>();
+    // Copying out only reads this project. Its past, which `Access::open_project` rejects, is not a source.
+    let only_reads = changes
+        .as_ref()
+        .is_ok_and(|changes| !changes.deltas.is_empty() && changes.deltas.iter().all(is_copy_out))
+        && call
+            .services
+            .access()
+            .open_project(call.require_caller()?, call.param("project"), ProjectAction::Read)
+            .is_ok();
+    let handle = open_project(call, if only_reads { ProjectAction::Read } else { ProjectAction::Write })?;
+    let FileChanges { deltas, atomic } = changes?;
     if deltas.is_empty() || deltas.len() > MAX_CHANGES {
         return Err(Failure::invalid("deltas", format_args!("expected 1 to {MAX_CHANGES}")));
     }
     run_idempotent(call, |ids| {
-        let handle = open_project(call, ProjectAction::Write)?;
         let writer = Writer { services: &call.services, handle: &handle, caller: call.require_caller()? };
         let batch = Batch { writer, ids };
         let results = if atomic == Some(true) {
@@ -114,6 +124,11 @@ pub(crate) fn update(call: &ApiCall) -> HandlerResult {
         handle.drive.commits().wait_durable()?;
         Ok(Reply::ok(&FileResults { results }))
     })
+}
+
+/// Returns true for a copy that names its destination project, where write access is checked separately.
+fn is_copy_out(delta: &FileChange) -> bool {
+    delta.op == Operation::Copy && delta.to_project.is_some()
 }
 
 /// A batch of changes to one project.
@@ -189,8 +204,13 @@ impl Batch<'_> {
     }
 
     fn apply_one(&self, delta: &FileChange, op_id: Option<OpId>) -> Result<AppliedChange> {
-        self.writer.check_access(self.writer.handle)?;
-        let actor = Actor { op_id, ..actor(self.writer.handle, self.writer.caller) };
+        let Writer { services, handle, caller } = self.writer;
+        if !is_copy_out(delta) {
+            self.writer.check_access(handle)?;
+        } else if !services.access().still_permits(caller, handle.number, ProjectAction::Read) {
+            return Err(Error::denied("this user may no longer read files"));
+        }
+        let actor = Actor { op_id, ..actor(handle, caller) };
         let outcome = Change::new(self.writer, &actor, delta)?.apply();
         // A concurrent duplicate of this request may have applied the change first.
         if outcome.is_err() && self.is_applied(delta, op_id)? {

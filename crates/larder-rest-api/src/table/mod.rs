@@ -56,8 +56,8 @@ const EVENTS: Endpoint = Endpoint::new("GET", "/api/projects/{project}/events", 
     ])
     .returns::<crate::events::ProjectEvents>(200)
     .large_response();
-const CHANGES: Endpoint = Endpoint::new("POST", "/api/projects/{project}/changes", WRITE, update::update)
-    .summary("Adds, replaces, deletes and renames files, either individually or atomically.")
+const CHANGES: Endpoint = Endpoint::new("POST", "/api/projects/{project}/changes", READ, update::update)
+    .summary("Changes files individually or atomically, which needs write access except to copy them out.")
     .takes::<update::FileChanges>()
     .body_limit(update::BODY_BYTES, update::MEMORY_BYTES)
     .returns::<update::FileResults>(200)
