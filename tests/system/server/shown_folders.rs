@@ -8,7 +8,7 @@ use crate::support::{eventually, missing_requirement, process, skip};
 use larder_testkit::{Random, photos};
 use serde_json::{Value, json};
 use std::fs;
-use std::os::unix::fs::{MetadataExt, lchown, symlink};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::Path;
 
 const TIMEOUT_S: u64 = 120;
@@ -252,6 +252,68 @@ fn symlinks_expose_nothing_outside_the_folder() {
     let server = env.start();
     assert!(eventually(|| state(&env)["error"].to_string().contains("another user's symlink")));
     assert_eq!(status(&server, "GET", NOTES), 503);
+}
+
+#[test]
+fn secret_files_are_never_shown() {
+    let outer = TestEnv::new();
+    let path = |name: &str| outer.path(name).display().to_string();
+    write(&outer, "2019/notes", b"to do");
+    write(&outer, "backup.key", "ab".repeat(32).as_bytes());
+    fs::set_permissions(path("photos/backup.key"), fs::Permissions::from_mode(0o600))
+        .expect("the mode is set");
+    write(&outer, "former.key", b"secret");
+    fs::write(path("oidc"), "secret").expect("the file is written");
+    fs::hard_link(path("oidc"), path("photos/oidc")).expect("the link is created");
+    let env = TestEnv::in_folder(&outer.path("photos"))
+        .with_config(&format!("backup-key = {}", json!(path("photos/former.key"))))
+        .with_args(&["--show", &path("photos"), "--public-url", "https://larder.test"])
+        .with_args(&["--backup", &path("backup"), "--backup-key", &path("photos/backup.key")])
+        .with_args(&["--oidc-issuer", "https://127.0.0.1:1", "--oidc-client-id", "larder"])
+        .with_args(&["--oidc-client-secret", &path("oidc")]);
+    let server = start_and_scan(&env);
+    assert_eq!(get(&server, NOTES), b"to do");
+    for name in ["key", "oidc", "toml"] {
+        let found = server.client().ok("GET", &format!("/api/search?q={name}"), &[], b"").json();
+        assert_eq!(found["items"], json!([]), "{name}");
+    }
+}
+
+#[test]
+fn the_data_directory_stays_hidden_when_it_is_moved() {
+    let outer = TestEnv::new();
+    write(&outer, "apps/notes", b"to do");
+    let setting = format!("show = {}", json!([outer.path("photos")]));
+    let env = TestEnv::in_folder(&outer.path("photos/apps")).with_config(&setting);
+    let server = start_and_scan(&env);
+    fs::rename(outer.path("photos/apps"), outer.path("photos/moved")).expect("the folder is renamed");
+    // A scan publishes new files after all folders.
+    write(&outer, "moved/later", b"123");
+    assert!(eventually(|| get(&server, "/dav/photos/moved/later") == b"123"));
+    let found = server.client().ok("GET", "/api/search?q=segments", &[], b"").json();
+    assert_eq!(found["items"], json!([]));
+}
+
+#[test]
+fn a_batch_can_only_copy_out_and_the_copy_outlives_the_original() {
+    let env = with_folder();
+    let video = Random::seeded().bytes(1 << 20);
+    write(&env, "2019/video", &video);
+    let server = start_and_scan(&env);
+    let delta = |op: &str, to: &str| json!({ "op": op, "path": "2019", "to": "copy", "to_project": to });
+    let send = |deltas: &[Value]| {
+        let body = json!({ "deltas": deltas }).to_string();
+        let response = server.client().send("POST", "/api/projects/photos/changes", &[JSON], body.as_bytes());
+        response.expect("the server responds")
+    };
+    assert_eq!(send(&[delta("copy", "home"), delta("rename", "home")]).status, 403);
+    assert_eq!(send(&[delta("copy", "photos")]).json()["results"][0]["status"], 403);
+    assert_eq!(send(&[delta("copy", "home")]).json()["results"][0]["status"], 201);
+    server.kill();
+    fs::remove_dir_all(env.path("photos/2019")).expect("the folder is removed");
+    let server = env.start();
+    assert!(get(&server, "/dav/home/copy/video") == video);
+    assert_eq!(get(&server, "/dav/home/copy/notes"), b"to do");
 }
 
 #[test]

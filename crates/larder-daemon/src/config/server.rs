@@ -68,6 +68,8 @@ pub struct ServerSettings {
     pub notify: Option<NotifyTarget>,
     /// The folders to show in place, as absolute paths. They need not exist.
     pub show: Vec<PathBuf>,
+    /// The configuration file and the secret files that it or the server's flags name, as canonical paths.
+    pub secret_files: Vec<PathBuf>,
 }
 
 impl Config {
@@ -114,7 +116,23 @@ impl Config {
             rooms: self.rooms(options)?,
             notify: self.notify(options)?,
             show: self.show(options)?,
+            secret_files: self.secret_files(options),
         })
+    }
+
+    /// Includes files whose setting is overridden by a flag, because they are still secret.
+    fn secret_files(&self, options: &ServerOptions) -> Vec<PathBuf> {
+        let named = [
+            &self.path,
+            &self.file.encryption_key,
+            &self.file.tls_key,
+            &self.file.backup_key,
+            &self.file.oidc_client_secret,
+            &options.tls_key,
+            &options.backup.backup_key,
+            &options.provider.oidc_client_secret,
+        ];
+        named.into_iter().flatten().filter_map(|path| path.canonicalize().ok()).collect()
     }
 
     /// Returns the folders to show in place, as absolute paths without duplicates. Ignores empty values, so

@@ -6,7 +6,6 @@ use crate::config::server::ServerSettings;
 use crate::config::{StoreSettings, paths};
 use larder_core::{Error, Result};
 use larder_drive::Actor;
-use larder_server::tls::CertificateSource;
 use larder_services::{Services, ShownProject};
 use larder_sync::{Publication, PublishStatus};
 use parking_lot::Mutex;
@@ -89,16 +88,14 @@ pub fn check(dirs: &[PathBuf], store: &StoreSettings, mount_point: Option<PathBu
     Ok(())
 }
 
-/// Returns the paths in `dir` that members must not see, relative to `dir`.
+/// Returns the paths that members must not see. Those inside `dir` are relative to it.
 fn excluded_paths(dir: &Path, store: &StoreSettings, server: &ServerSettings) -> Vec<PathBuf> {
     let dir = resolved(dir);
     let mut private = own_folders(store);
     private.extend(store.encryption_key.as_deref().map(resolved));
-    if let Some(CertificateSource::Files(files)) = &server.certificate {
-        private.push(resolved(&files.key));
-    }
+    private.extend_from_slice(&server.secret_files);
     let mut excluded = paths::private_folders(&dir, None);
-    excluded.extend(private.iter().filter_map(|path| path.strip_prefix(&dir).ok()).map(Path::to_path_buf));
+    excluded.extend(private.iter().map(|path| path.strip_prefix(&dir).unwrap_or(path).to_owned()));
     excluded.push("lost+found".into());
     excluded
 }

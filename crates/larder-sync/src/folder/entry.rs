@@ -42,6 +42,8 @@ pub(super) struct EntryStat {
     pub(super) is_linked: bool,
     /// The major and minor device numbers of the file system.
     pub(super) device: [u32; 2],
+    /// The inode number. Unlike the one in `change_token`, this is also set without a birth time.
+    pub(super) inode: u64,
     /// The mount id, or 0 on older kernels.
     pub(super) mount_id: u64,
 }
@@ -63,7 +65,7 @@ impl EntryStat {
         let is_linked = kind == FileType::RegularFile && stat.stx_nlink > 1;
         let device = [stat.stx_dev_major, stat.stx_dev_minor];
         let mount_id = if stat.stx_mask & StatxFlags::MNT_ID.bits() == 0 { 0 } else { stat.stx_mnt_id };
-        Self { kind, change_token, mtime, is_linked, device, mount_id }
+        Self { kind, change_token, mtime, is_linked, device, inode: stat.stx_ino, mount_id }
     }
 
     /// Returns the metadata of an open file or folder.

@@ -8,6 +8,7 @@ use larder_core::{ChunkId, Error, ManifestBuilder, ManifestRoot, Name, Result};
 use larder_policy::folder_sync::path::join;
 use larder_policy::folder_sync::{ChangeToken, ItemContent, ItemId};
 use serde::{Deserialize, Serialize};
+use std::collections::HashSet;
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;
@@ -67,10 +68,31 @@ pub(crate) struct FolderId {
     device: [u32; 2],
 }
 
+/// Identifies a file or folder under any name, for as long as its disk stays mounted.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct Inode {
+    device: [u32; 2],
+    number: u64,
+    /// Tells reused numbers apart, if the file system records birth times.
+    item: ItemId,
+}
+
+impl Inode {
+    /// Returns the inode at `path` without following a final symlink, or `None` if it is not accessible.
+    pub(crate) fn at(path: &Path) -> Option<Self> {
+        Some(Self::new(&EntryStat::read_at(rustix::fs::CWD, path.as_os_str().as_bytes()).ok()?))
+    }
+
+    fn new(stat: &EntryStat) -> Self {
+        Self { device: stat.device, number: stat.inode, item: stat.change_token.id }
+    }
+}
+
 /// A published folder. Paths passed to its methods are relative to its root.
 pub(crate) struct LocalTree {
     root: LocalRoot,
     excluded: Vec<PathBuf>,
+    excluded_inodes: HashSet<Inode>,
 }
 
 impl LocalTree {
@@ -80,7 +102,7 @@ impl LocalTree {
     /// `NotFound`, `NotADirectory`, or any other local I/O error.
     pub(crate) fn open(path: &Path) -> Result<Self> {
         let root = LocalRoot::open(path, String::new(), Arc::default())?;
-        Ok(Self { root, excluded: Vec::new() })
+        Ok(Self { root, excluded: Vec::new(), excluded_inodes: HashSet::new() })
     }
 
     /// Like [`LocalTree::open`], but follows only those symlinks in `path` that belong to root or to this
@@ -112,6 +134,11 @@ impl LocalTree {
         Self { excluded: paths.to_vec(), ..self }
     }
 
+    /// Also excludes these inodes, wherever they appear.
+    pub(crate) fn excluding_inodes(self, excluded_inodes: HashSet<Inode>) -> Self {
+        Self { excluded_inodes, ..self }
+    }
+
     /// Returns true if the item `name` at `path` is not published. This includes the trash of a synced
     /// folder, which holds files that the user deleted.
     fn is_excluded(&self, name: &[u8], path: &[u8]) -> bool {
@@ -136,11 +163,14 @@ impl LocalTree {
     /// `Unsupported` if something is mounted over the folder, or any error from reading it.
     pub(crate) fn entries(&self, folder: &[u8]) -> Result<FolderListing> {
         let (dir, names) = self.root.names(folder).map_err(|e| LocalRoot::io_error(folder, e))?;
-        let is_same_file_system =
-            EntryStat::read(&dir).is_ok_and(|found| self.root.is_same_file_system(&found));
-        if !is_same_file_system {
+        let Some(dir_stat) = EntryStat::read(&dir).ok().filter(|found| self.root.is_same_file_system(found))
+        else {
             let folder = String::from_utf8_lossy(folder);
             return Err(Error::unsupported(format!("{folder}: something is mounted there")));
+        };
+        // An excluded folder may have been moved here since the parent was listed.
+        if self.excluded_inodes.contains(&Inode::new(&dir_stat)) {
+            return Ok(FolderListing::default());
         }
         let mut entry = entry::LocalEntry { folder: dir, name: Vec::new() };
         let mut listing = FolderListing::default();
@@ -156,6 +186,7 @@ impl LocalTree {
             };
             entry.name = raw_name;
             let (stat, item) = match entry.stat().and_then(|found| Ok((found, entry.item(&found, false)?))) {
+                Ok((stat, _)) if self.excluded_inodes.contains(&Inode::new(&stat)) => continue,
                 Ok((stat, item)) if self.root.is_same_file_system(&stat) => (stat, item),
                 Err(e) if e.kind() == ErrorKind::NotFound => continue,
                 found => {

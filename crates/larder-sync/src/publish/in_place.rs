@@ -29,7 +29,7 @@ const REMOTE_FILE_SYSTEMS: [u32; 6] =
     [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x6573_5546, 0x0102_1997, 0x00c3_6400];
 
 impl Publication {
-    /// Starts showing `dir`, without the relative paths in `excluded`, as the whole of a server's `drive`.
+    /// Starts showing `dir`, without [`PublishSettings::excluded`], as the whole of a server's `drive`.
     /// `attach` receives the source from which the drive must fetch its chunks. Does not access the folder.
     ///
     /// # Errors

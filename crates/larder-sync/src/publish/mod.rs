@@ -18,7 +18,7 @@ mod scan;
 mod wanted_item;
 
 use crate::SyncDeps;
-use crate::folder::tree::LocalTree;
+use crate::folder::tree::{Inode, LocalTree};
 use crate::watcher::{ChangedFolders, FolderChanges, FolderWatcher};
 use content::ChunkFinder;
 use larder_core::name::MAX_PATH_DEPTH;
@@ -48,6 +48,8 @@ const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 const UNWATCHED_SCAN_INTERVAL: Duration = Duration::from_secs(600);
 /// Maximum number of cached comparisons with other users' files.
 const MAX_CACHED_DIFFERENCES: usize = 10_000;
+/// Maximum number of excluded inodes. One is added whenever an excluded item is replaced.
+const MAX_EXCLUDED_INODES: usize = 10_000;
 /// A connection that lasts this long counts as a success and resets the backoff.
 const STABLE_CONNECTION: Duration = Duration::from_secs(60);
 
@@ -56,7 +58,8 @@ const STABLE_CONNECTION: Duration = Duration::from_secs(60);
 pub struct PublishSettings {
     /// The local folder, as an absolute path.
     pub dir: PathBuf,
-    /// Paths to exclude, relative to the local folder.
+    /// Paths to exclude, relative to the local folder. Their items stay excluded if they are moved. An
+    /// absolute path excludes an outside item that also appears inside, through a bind mount or a hard link.
     pub excluded: Vec<PathBuf>,
     /// The folder in the project. It is created if it does not exist.
     pub folder: DrivePath,
@@ -110,6 +113,7 @@ struct PublishState {
     /// The node of the published folder, once it is known.
     root_node: OnceLock<NodeId>,
     changes: Arc<FolderChanges>,
+    excluded_inodes: Mutex<HashSet<Inode>>,
     /// The files that turned out to have changed when others requested them.
     stale_files: Mutex<HashSet<NodeId>>,
     /// Finds the chunks that peers request directly, or that the server reads in place.
@@ -192,6 +196,7 @@ impl PublishState {
             settings,
             root_node: OnceLock::new(),
             changes: Arc::default(),
+            excluded_inodes: Mutex::default(),
             stale_files: Mutex::default(),
             peer_finder: Mutex::default(),
             read_bytes: AtomicU64::new(0),
@@ -209,6 +214,17 @@ impl PublishState {
     fn open_tree(&self) -> Result<LocalTree> {
         let dir = &self.settings.dir;
         if self.is_in_place() { LocalTree::open_trusted(dir) } else { LocalTree::open(dir) }
+    }
+
+    /// Returns the inodes that are at the excluded paths now, or were there during an earlier scan.
+    fn update_excluded_inodes(&self) -> HashSet<Inode> {
+        let mut inodes = self.excluded_inodes.lock();
+        for path in &self.settings.excluded {
+            if inodes.len() < MAX_EXCLUDED_INODES {
+                inodes.extend(Inode::at(&self.settings.dir.join(path)));
+            }
+        }
+        inodes.clone()
     }
 
     /// Publishes the folder and then its changes, until stopped.

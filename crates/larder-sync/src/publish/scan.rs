@@ -66,6 +66,7 @@ impl<'a> PublishScan<'a> {
     ) -> Result<Self> {
         let dir = &shared.settings.dir;
         let tree = shared.open_tree()?.excluding(&shared.settings.excluded);
+        let tree = tree.excluding_inodes(shared.update_excluded_inodes());
         let root_node = shared.root_node()?;
         let is_same_folder = shared.is_same_folder(&tree, root_node)?;
         let folders = match changed {
