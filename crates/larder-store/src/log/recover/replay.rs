@@ -41,7 +41,7 @@ pub(crate) struct ReplayedEdit {
 /// The result of a replay, besides the edits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReplayOutcome {
-    /// Position after the last valid record.
+    /// Position after the last valid record or segment header.
     pub end: LogPosition,
     /// The position from which the log contains only zeros, or [`LogPosition::MAX`].
     pub zeros_from: LogPosition,
@@ -132,7 +132,12 @@ impl LogRange<'_> {
                 }
                 opened => opened?,
             };
-            if replay.replay_segment(&mut records, &policy_at)? {
+            let is_last = replay.replay_segment(&mut records, &policy_at)?;
+            // A segment without records is part of the log too: a backup may already end after its header.
+            if replay.outcome.end < begin && matches!(segments.predecessor_bytes(number), Ok(Some(_))) {
+                replay.outcome.end = begin;
+            }
+            if is_last {
                 break;
             }
             reached = records.position();

@@ -210,6 +210,28 @@ fn failing_bucket_never_loses_or_corrupts_data() {
     (0..rounds(1)).for_each(|_| run_random_history(&mut random, Some(FAULTS)));
 }
 
+/// After a power loss, the log continues in a new segment, which is backed up even while it has no records.
+#[test]
+fn backup_continues_after_two_restarts_without_a_write() {
+    let mut failures = Vec::new();
+    for methods in (0..5).flat_map(|first| (0..5).map(move |second| [first, second])) {
+        let mut machine = Machine::new();
+        let mut store = machine.open();
+        let mut drive = fill(&store, 3..4);
+        for method in methods {
+            offload(&store);
+            store = restart(&mut machine, store, method);
+        }
+        drive.extend(fill(&store, 4..5));
+        match backup(&store).flush() {
+            Ok(()) => assert_eq!(machine.backed_up_files(), drive, "restarts {methods:?}"),
+            Err(error) => failures.push(format!("restarts {methods:?}: {error}")),
+        }
+        assert_intact(&store, &drive);
+    }
+    assert_eq!(failures, [""; 0]);
+}
+
 #[test]
 fn fetch_calls_back_once_and_caches_its_chunks() {
     let machine = Machine::new();
