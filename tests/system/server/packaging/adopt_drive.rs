@@ -59,6 +59,8 @@ fn adoption_does_not_end_a_backup_in_a_directory() {
         larder backup run
         refused larder up --service 2> refused
         grep "chown -R larder: /etc/larder/usb" refused
+        refused larder up --service --backup /etc/larder/other 2> refused
+        grep "already has a backup in /etc/larder/usb" refused
 
         larder stop
         rm pid

@@ -41,6 +41,15 @@ pub fn save(context: &CliContext, options: &ServerOptions, data: &Path) -> Resul
             let hint = format!("set `backup` in {SYSTEM_CONFIG_FILE}, and credentials in {ENVIRONMENT_FILE}");
             return Err(Error::invalid("with --service, --backup must be a directory").with_hint(hint));
         }
+        // The service would fail at every start, because a drive has only one backup.
+        let has_objects = std::fs::read_dir(url).is_ok_and(|mut entries| entries.next().is_some());
+        if let Some(current) = BackupRecord::read(data)?
+            && current.url != *url
+            && !has_objects
+        {
+            return Err(Error::invalid(format!("this drive already has a backup in {}", current.url))
+                .with_hint("to start a new backup, run `sudo larder backup stop` first"));
+        }
         if !Path::new(url).exists() {
             create_on_other_disk(Path::new(url))?;
         }

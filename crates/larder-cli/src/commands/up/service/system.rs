@@ -35,7 +35,7 @@ pub fn check_reachable(path: &Path) -> Result<()> {
     let is_closed = |folder: &&Path| run_as_service(&["test", "-x", &folder.to_string_lossy()]).is_err();
     let Some(closed) = path.ancestors().skip(1).take_while(is_closed).last() else { return Ok(()) };
     Err(Error::denied(format!("the service's user cannot reach {}", path.display())).with_hint(format!(
-        "let it pass with `sudo setfacl -m u:{SERVICE_USER}:x {}`",
+        "grant access with `sudo setfacl -m u:{SERVICE_USER}:x {}`",
         shell_quote(&closed.to_string_lossy())
     )))
 }
