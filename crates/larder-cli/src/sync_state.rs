@@ -12,7 +12,7 @@ use std::path::PathBuf;
 const STATE_DIR: &str = ".larder-sync";
 
 /// Returns the directory that holds the state of all synced folders. Root does not create it in another
-/// user's drive, such as that of the system service.
+/// user's drive, such as the system service's drive.
 pub fn state_directory(context: &CliContext) -> Option<PathBuf> {
     if let Some(data) = &context.options.data {
         let dir = data.join(STATE_DIR);

@@ -31,7 +31,7 @@ pub(super) struct Original<'a> {
 /// `advance` receives the number of bytes compared.
 ///
 /// [`Origin::file_chunks`] returns only chunks that the server stores itself, so device-hosted content does
-/// not pass. It also returns those of a shown folder, but nothing can be committed there.
+/// not pass. Shown folders are an exception, but they are read-only, so a move never gets this far.
 ///
 /// # Errors
 /// Errors from the server that affect all files.
