@@ -119,6 +119,25 @@ test("a video that the browser cannot play offers a download", async () => {
   }
 });
 
+test("a video plays even if the browser reports its size late", async () => {
+  await server.put("late.webm", ffmpeg("-c:v libvpx -f webm"));
+  const page = await open("/p/home");
+  // WebKit does this on a busy machine.
+  await page.evaluate(() => {
+    Object.defineProperty(HTMLVideoElement.prototype, "videoWidth", { value: 0, writable: true });
+  });
+  await page.getByRole("link", { name: "late.webm" }).click();
+  const notice = page.getByText("This browser cannot play this video");
+  await notice.waitFor();
+  await page.locator("video").evaluate((video) => {
+    video.videoWidth = 320;
+    video.dispatchEvent(new Event("resize"));
+  });
+  await notice.waitFor({ state: "detached" });
+  await page.locator("video").waitFor();
+  await page.waitForFunction(() => document.querySelector("video").ended);
+});
+
 test("the Photos page loads older photos on scrolling", async () => {
   const deltas = Array.from({ length: 520 }, (_, index) => ({
     op: "add",

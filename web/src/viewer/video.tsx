@@ -3,7 +3,7 @@
 import { Show, createSignal, type JSX } from "solid-js";
 import type { Entry } from "../api/types";
 
-/** How long a video may play without a picture. WebKit can report the size only after playback has begun. */
+/** How long a video may play without a picture before the fallback replaces it. */
 const PICTURE_GRACE_SECONDS = 0.5;
 
 export function VideoView(props: { file: Entry; url: string; poster: string; fallback: JSX.Element }) {
@@ -15,21 +15,37 @@ export function VideoView(props: { file: Entry; url: string; poster: string; fal
     if (video.videoWidth > 0 || video.currentTime < PICTURE_GRACE_SECONDS || checkedUrl === props.url) return;
     checkedUrl = props.url;
     // The file may really have only sound, unless the server found a size or a frame in it.
-    if (props.file.media?.width) return setUnsupported(true);
+    if (props.file.media?.width) return stopIfBlank(video);
     const frame = new Image();
-    frame.addEventListener("load", () => setUnsupported(true));
+    frame.addEventListener("load", () => stopIfBlank(video));
     frame.src = props.poster;
   }
 
+  function stopIfBlank(video: HTMLVideoElement) {
+    if (video.videoWidth > 0) return;
+    video.pause();
+    setUnsupported(true);
+  }
+
+  /** On a busy machine, WebKit can report the size after the grace period. */
+  function resumeWithPicture({ currentTarget: video }: { currentTarget: HTMLVideoElement }) {
+    if (!isUnsupported() || video.error || video.videoWidth === 0) return;
+    setUnsupported(false);
+    // If the browser blocks playback, the user can still press Play.
+    video.play().catch(() => {});
+  }
+
   return (
-    <Show when={!isUnsupported()} fallback={props.fallback}>
+    <>
       <video
         src={props.url}
         poster={props.poster}
+        hidden={isUnsupported()}
         controls
         autoplay
         playsinline
         onTimeUpdate={checkPicture}
+        onResize={resumeWithPicture}
         onError={({ currentTarget }) =>
           setUnsupported(currentTarget.error?.code !== MediaError.MEDIA_ERR_NETWORK)
         }
@@ -39,7 +55,8 @@ export function VideoView(props: { file: Entry; url: string; poster: string; fal
         onVolumeChange={reclaimKeyboard}
         aria-label={props.file.name}
       />
-    </Show>
+      <Show when={isUnsupported()}>{props.fallback}</Show>
+    </>
   );
 }
 
