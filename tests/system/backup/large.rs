@@ -4,7 +4,7 @@ use super::{backup, backup_env, bucket_in_memory, get, put, warnings};
 use crate::support::disk::SmallDisk;
 use crate::support::http::{Client, JSON};
 use crate::support::world::MIB;
-use crate::support::{is_root, missing_requirement, scaled, skip};
+use crate::support::{eventually, is_root, missing_requirement, scaled, skip};
 use larder_core::ChunkId;
 use larder_testkit::Random;
 use serde_json::json;
@@ -13,6 +13,35 @@ use serde_json::json;
 const FILE_MIB: u64 = 4;
 /// Time limit for a command that scans the whole drive, in seconds.
 const TIMEOUT_SECS: u64 = 3600;
+
+#[test]
+fn offloading_leaves_space_for_fetched_files() {
+    if !is_root() {
+        return skip("only root can mount a small disk");
+    }
+    let (bucket, _) = bucket_in_memory();
+    let home = backup_env(&["--backup", &bucket.url("home"), "--drive-size", "1TiB"]);
+    let _disk = SmallDisk::with_size(home.data_dir(), 1024);
+    let server = home.start();
+    let mut client = server.client();
+    let mut random = Random::seeded();
+    put(&mut client, "old", &random.bytes(96 * MIB));
+    backup(&home, "run");
+
+    // On this disk, writers stop when 20 MiB are free, but fetched files are only kept above 128 MiB.
+    let free_bytes = || {
+        let disk = rustix::fs::statvfs(home.data_dir()).expect("the disk has a size");
+        disk.f_bavail * disk.f_frsize
+    };
+    let ballast = std::fs::File::create(home.data_dir().join("ballast")).expect("the file is created");
+    rustix::fs::fallocate(&ballast, rustix::fs::FallocateFlags::empty(), 0, free_bytes() - (120 << 20))
+        .expect("the disk has space");
+    put(&mut client, "new", &random.bytes(24 * MIB));
+
+    assert!(eventually(|| free_bytes() > 128 << 20), "{} bytes are free", free_bytes());
+    assert!(!warnings(&mut client).contains(&json!("low_space")));
+    server.stop();
+}
 
 #[test]
 fn drive_ten_times_larger_than_its_disk_works() {

@@ -114,7 +114,8 @@ impl Offloader {
         let headroom = HEADROOM_BYTES.min(engine.disk.free_bytes()?.1 / HEADROOM_DIVISOR);
         let min_headroom = headroom.min(limit.map_or(headroom, |limit| limit / HEADROOM_DIVISOR));
         self.bytes_until_check.store(min_headroom / CHECKS_PER_HEADROOM, Ordering::Relaxed);
-        let free = engine.reserve.available_bytes()?;
+        // Both writers and fetches need headroom, and they stop at different levels.
+        let free = engine.reserve.available_bytes()?.min(self.context.remote.available_bytes()?);
         let bytes_for_headroom = if free < headroom / 2 { headroom - free } else { 0 };
         let bytes_over_limit = limit.map_or(0, |limit| match self.occupied_bytes() {
             occupied if occupied > limit => occupied - limit + limit / HEADROOM_DIVISOR,

@@ -205,7 +205,13 @@ impl RemoteLog {
 
     /// Returns true if `len` fetched bytes may be written back.
     pub(crate) fn has_space(&self, len: u64) -> bool {
-        self.disk.free_bytes().is_ok_and(|(free, size)| free >= len + MIN_FREE_BYTES.min(size / 8))
+        self.available_bytes().is_ok_and(|available| available >= len)
+    }
+
+    /// Returns how many fetched bytes may still be written back.
+    pub(crate) fn available_bytes(&self) -> Result<u64> {
+        let (free, size) = self.disk.free_bytes()?;
+        Ok(free.saturating_sub(MIN_FREE_BYTES.min(size / 8)))
     }
 
     /// Writes bytes from the backup to their offset in `file`. No sync is needed, because they can be fetched
