@@ -105,6 +105,15 @@ pub struct RoomFile {
     pub executable: bool,
 }
 
+/// The attributes of a single-file offer. They have their own signature, so that receivers can ignore them.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct RoomAttributes {
+    /// The modification time in milliseconds since the Unix epoch.
+    pub modified_ms: i64,
+    pub executable: bool,
+    pub signature: Option<String>,
+}
+
 /// Returns the number of folders that a receiver has to create for a file list. Note that a single path can
 /// contain thousands of folders.
 pub fn room_folder_count(files: &[RoomFile]) -> usize {
@@ -148,6 +157,7 @@ pub struct RoomOffer {
     pub sealed: bool,
     /// Up to 100,000 files. The content of the transfer is their concatenation.
     pub files: Vec<RoomFile>,
+    pub attributes: Option<RoomAttributes>,
     /// The signature over the offer's metadata.
     pub signature: Option<String>,
     /// The hash of the content. Omit it to keep it from the server: receivers need only `hash_signature`.
@@ -239,6 +249,7 @@ pub struct RoomTransfer {
     pub mime_type: Option<String>,
     /// The number of entries in the file list, or 0 for a single file.
     pub file_count: u64,
+    pub attributes: Option<RoomAttributes>,
     pub chunk_size: u32,
     pub total_chunks: u64,
     pub chunks_sent: u64,

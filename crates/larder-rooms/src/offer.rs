@@ -29,6 +29,9 @@ pub(crate) fn validate(offer: &RoomOffer, limits: &RoomLimits) -> Result<RoomTra
         return Err(Error::invalid(format!("file_size: expected at most {MAX_SIZE_BYTES}")));
     }
     let mime_type = validate_field("mime_type", &offer.mime_type)?;
+    if let Some(attributes) = &offer.attributes {
+        validate_field("attributes.signature", &attributes.signature)?;
+    }
     if offer.files.is_empty() {
         check_size(&offer.filename, offer.file_size, limits)?;
         limits.types.check_name(&offer.filename, mime_type.as_deref())?;
@@ -41,6 +44,7 @@ pub(crate) fn validate(offer: &RoomOffer, limits: &RoomLimits) -> Result<RoomTra
         file_size: offer.file_size,
         mime_type,
         file_count: offer.files.len() as u64,
+        attributes: offer.attributes.clone(),
         chunk_size,
         total_chunks: offer.file_size.div_ceil(chunk_size.into()),
         offer_sealed: offer.sealed,

@@ -190,6 +190,29 @@ fn file_reaches_a_machine_without_an_account() {
 }
 
 #[test]
+fn single_file_keeps_its_time_and_executable_bit() {
+    let world = World::new();
+    let script = world.create_file("show.sh", 100);
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o6755)).expect("the file is ours");
+    let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_700_000_000);
+    fs::File::open(&script).and_then(|file| file.set_modified(time)).expect("the file is ours");
+    let sender = world.send(&["show.sh", "--keep"]);
+
+    world.receiver_proxy.edit(Some([":1700000000000", ":1800000000000"]));
+    let rejected = world.receive(&sender);
+    assert!(rejected.code() == 1 && rejected.stderr.contains("not signed"), "{rejected}");
+    world.receiver_proxy.edit(None);
+
+    process::run(world.receiver(&sender).arg("--allow-executables"), TIMEOUT_S).ok();
+    assert_eq!(sender.next_event("delivered")["verified"], true);
+    world.receive(&sender).ok();
+    for (path, mode) in [("in/show.sh", 0o100), ("in/show (2).sh", 0)] {
+        let file = fs::metadata(world.ben.path(path)).expect("the file has arrived");
+        assert_eq!((file.mtime(), file.mode() & 0o7100), (1_700_000_000, mode), "{path}");
+    }
+}
+
+#[test]
 fn folder_arrives_complete_and_overwrites_nothing() {
     let world = World::new();
     for number in 0..200 {

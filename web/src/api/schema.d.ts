@@ -4721,6 +4721,16 @@ export interface components {
              */
             verifies?: boolean;
         };
+        /** @description The attributes of a single-file offer. They have their own signature, so that receivers can ignore them. */
+        RoomAttributes: {
+            executable: boolean;
+            /**
+             * Format: int64
+             * @description The modification time in milliseconds since the Unix epoch.
+             */
+            modified_ms: number;
+            signature?: string | null;
+        };
         /**
          * @description How content reaches a receiver: as a download from `content_url`, or over its WebSocket as chunks in text
          *     frames (`json`) or in `binary` frames.
@@ -4769,6 +4779,8 @@ export interface components {
          *     fields can then be omitted.
          */
         RoomOffer: {
+            /** @default null */
+            attributes?: components["schemas"]["RoomAttributes"] | null;
             /**
              * Format: u-int32
              * @description The unit in which progress is counted, in bytes: 16 to 512 KiB. Defaults to 64 KiB.
@@ -4879,6 +4891,8 @@ export interface components {
              * @default false
              */
             accepted?: boolean;
+            /** @default null */
+            attributes?: components["schemas"]["RoomAttributes"] | null;
             /**
              * Format: u-int64
              * @default 0

@@ -89,6 +89,8 @@ impl fmt::Display for RoomCode {
 pub(super) enum Statement<'a> {
     /// The offer has this metadata.
     Offer { name: &'a str, size_bytes: u64, chunk_bytes: u32, is_encrypted: bool, files: &'a [RoomFile] },
+    /// The single file of the offer has these attributes.
+    Attributes { modified_ms: i64, is_executable: bool },
     /// The content has this hash.
     Hash(&'a str),
     /// The offer is accepted, with or without encryption.
@@ -153,6 +155,9 @@ pub(super) fn digest(key: &[u8; 32], offer_id: &str, statement: Statement<'_>) -
                 let modified = modified_ms.map(|ms| ms.to_string()).unwrap_or_default();
                 add(&[path, &size.to_string(), &modified, flag(*executable)]);
             }
+        }
+        Statement::Attributes { modified_ms, is_executable } => {
+            add(&["attributes", offer_id, &modified_ms.to_string(), flag(is_executable)]);
         }
         Statement::Hash(hash) => add(&["hash", offer_id, hash]),
         Statement::Accept { is_encrypted } => add(&["accept", offer_id, flag(is_encrypted)]),

@@ -70,6 +70,16 @@ impl Contents {
             layout.ok_or_else(|| Error::invalid("the file sizes do not add up to its total size"))?;
         Ok(Self { name, files, layout })
     }
+
+    /// Sets the attributes of a single file. Does nothing if the offer has a file list.
+    pub(super) fn set_attributes(&mut self, modified_ms: i64, is_executable: bool) {
+        if let [file] = &mut self.files[..]
+            && file.path.is_empty()
+        {
+            file.modified_ms = Some(modified_ms);
+            file.executable = is_executable;
+        }
+    }
 }
 
 /// Content that is being received sequentially.
@@ -290,6 +300,7 @@ fn remove(path: &Path) -> Result<()> {
 mod tests {
     use super::*;
     use larder_testkit::fuzz_text;
+    use std::os::unix::fs::MetadataExt;
     use std::path::Component;
 
     fn contents(name: &str, paths: &[&str]) -> Result<Contents> {
@@ -313,6 +324,19 @@ mod tests {
         for (path, size_bytes) in [("folder/", 1), ("file", 2)] {
             let files = vec![RoomFile { path: path.into(), size: 1, ..RoomFile::default() }];
             assert!(Contents::new("trip", size_bytes, files).is_err(), "{path}");
+        }
+    }
+
+    #[test]
+    fn attributes_cause_no_failure_and_set_no_special_bits() {
+        let dir = tempfile::tempdir().expect("the folder is created");
+        for modified_ms in [i64::MIN, -1, 0, i64::MAX] {
+            let mut contents = Contents::new("run", 1, Vec::new()).expect("the name is valid");
+            contents.set_attributes(modified_ms, true);
+            let mut incoming = Incoming::open(dir.path(), contents, "id").expect("the folder is free");
+            incoming.write(0, b"x").expect("the file is written");
+            let path = incoming.publish().expect("the file is published");
+            assert_eq!(path.metadata().expect("the file exists").mode() & 0o7100, 0o100);
         }
     }
 

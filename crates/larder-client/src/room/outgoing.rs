@@ -20,6 +20,8 @@ pub struct OutgoingFiles {
     pub(super) name: String,
     /// The file list of the offer. Empty if the offer is a single file.
     pub(super) files: Vec<RoomFile>,
+    /// The file of a single-file offer. Its path is empty.
+    pub(super) single_file: Option<RoomFile>,
     /// Folder entries that were skipped because they are neither files nor folders, or their names are not
     /// UTF-8.
     pub skipped: Vec<PathBuf>,
@@ -80,8 +82,8 @@ impl OutgoingFiles {
         };
         let layout = Layout::new(files.iter().map(|file| file.size));
         let layout = layout.ok_or_else(|| Error::new(ErrorKind::TooLarge, "the files are too large"))?;
-        files.retain(|file| !file.path.is_empty());
-        Ok(Self { name, files, skipped, sources, layout, hasher: Mutex::default() })
+        let single_file = files.pop_if(|file| file.path.is_empty());
+        Ok(Self { name, files, single_file, skipped, sources, layout, hasher: Mutex::default() })
     }
 
     pub(super) fn size_bytes(&self) -> u64 {

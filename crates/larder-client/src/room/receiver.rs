@@ -303,7 +303,15 @@ impl Receiver<'_> {
             files: &files,
         };
         let is_signed = self.room.keys.verify(&entry.offer_id, description, entry.signature.as_deref());
-        if !is_signed && !self.room.settings.is_plain {
+        let are_attributes_signed = entry.attributes.as_ref().is_none_or(|attributes| {
+            let statement = Statement::Attributes {
+                modified_ms: attributes.modified_ms,
+                is_executable: attributes.executable,
+            };
+            self.room.keys.verify(&entry.offer_id, statement, attributes.signature.as_deref())
+        });
+        let is_authentic = is_signed && are_attributes_signed;
+        if !is_authentic && !self.room.settings.is_plain {
             let message = format!("the offer of {:?} is not signed with the code", entry.filename);
             let hint = "the server may have modified it; if the sender's application does not sign offers, add \
                  --plain";
@@ -325,13 +333,17 @@ impl Receiver<'_> {
             self.staged.replace(Some(staged.clone()));
             return Ok(staged);
         }
-        let RoomTransfer { filename, file_size, .. } = &offer.entry;
+        let RoomTransfer { filename, file_size, attributes, .. } = &offer.entry;
         let mut files = offer.files.clone();
         for file in &mut files {
             file.executable &= self.options.allows_executables;
         }
         let contents = Contents::new(filename, *file_size, files);
-        let contents = contents.map_err(|error| error.context("the offer is rejected"))?;
+        let mut contents = contents.map_err(|error| error.context("the offer is rejected"))?;
+        if let Some(attributes) = attributes {
+            let is_executable = attributes.executable && self.options.allows_executables;
+            contents.set_attributes(attributes.modified_ms, is_executable);
+        }
         let mut incoming = Incoming::open(self.options.dir, contents, &offer.content_id)?;
         if !offer.is_signed {
             // Leftover data may be corrupt after a power failure, and there is no signed hash to detect that.

@@ -17,7 +17,9 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use http::{HeaderName, Method, header};
 use larder_core::{Error, ErrorCode, ErrorKind, PartCipher, Result, hex};
-use larder_rest_proto::{ROOM_CHUNK_BYTES, RoomOffer, RoomPieces, RoomReport, RoomStatus, RoomTransfer};
+use larder_rest_proto::{
+    ROOM_CHUNK_BYTES, RoomAttributes, RoomOffer, RoomPieces, RoomReport, RoomStatus, RoomTransfer,
+};
 use sha2::{Digest, Sha256};
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
@@ -160,6 +162,15 @@ impl Sender<'_> {
         }
     }
 
+    /// Returns the attributes of a single file, or `None` if the offer has a file list.
+    fn signed_attributes(&self, offer_id: &str) -> Option<RoomAttributes> {
+        let file = self.content.single_file.as_ref()?;
+        let modified_ms = file.modified_ms?;
+        let statement = Statement::Attributes { modified_ms, is_executable: file.executable };
+        let signature = Some(self.room.keys.sign(offer_id, statement));
+        Some(RoomAttributes { modified_ms, executable: file.executable, signature })
+    }
+
     /// Adopts the offers made by an earlier run of the same command that was killed. Deliveries that the
     /// earlier run completed do not count as deliveries of this run.
     fn adopt_earlier_offers(&self) {
@@ -243,6 +254,7 @@ impl Sender<'_> {
             filename: self.content.name.clone(),
             file_size: self.content.size_bytes(),
             files: self.content.files.clone(),
+            attributes: self.signed_attributes(id),
             sealed: !self.room.settings.is_plain,
             chunk_size: Some(ROOM_CHUNK_BYTES),
             signature: Some(self.room.keys.sign(id, self.statement())),
