@@ -77,6 +77,7 @@ pub use drive::commits::Commits;
 pub use drive::content::Contents;
 pub use drive::copy::{Copier, CopyDepth};
 pub use drive::favorites::Favorites;
+pub use drive::folder_size::FolderSize;
 pub use drive::hashes::{Hashes, store_hash_op};
 pub use drive::hosted::{AvailabilityEstimator, ChunkFinder, HostedContents};
 pub use drive::losses::{LossObserver, Losses};
@@ -87,7 +88,7 @@ pub use drive::quota::{Audience, NO_QUOTA, Quota, QuotaExcess, SharedQuota, Uplo
 pub use drive::read::FileReader;
 pub use drive::rules_update::RulesUpdate;
 pub use drive::search::{Search, SearchHit, SearchPage};
-pub use drive::services::{Drive, ProjectSettings};
+pub use drive::services::{Drive, FetchMeter, ProjectSettings};
 pub use drive::sorted::{ListStart, Listing, SortBy, SortOrder, SortedPage};
 pub use drive::tree::{Tree, retry_on_conflict};
 pub use drive::upload::{

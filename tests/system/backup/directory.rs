@@ -70,3 +70,24 @@ fn missing_backup_is_a_hint_and_not_a_warning() {
     assert!(findings.contains("ok    backup      none"), "{findings}");
     home.run(&["status"], TIMEOUT_SECS).ok();
 }
+
+#[test]
+fn share_link_serves_offloaded_files() {
+    let media = TestEnv::new();
+    let home = env_with_key(&["--backup", text(&media.path("usb")), "--backup-local-size", "64MiB"]);
+    let film = Random::seeded().bytes(10 * MIB);
+    let server = home.start();
+    put(&mut server.client(), "film", &film);
+    backup(&home, "run");
+    assert!(backup(&home, "offload")["offloaded_bytes"].as_u64() > Some(4 << 20));
+    // Restart, so that no chunk is cached in memory.
+    server.stop();
+    let server = home.start();
+    let created = home.json(&["share", "create", "home/film"], TIMEOUT_SECS);
+    let (_, secret) = created["link"].as_str().and_then(|url| url.split_once("/s/")).expect("it is a link");
+    let path = format!("/s/{}/film", secret.trim_end_matches('/'));
+    let local_bytes = || backup_status(&home)["local_bytes"].as_u64().expect("it is a number");
+    let before = local_bytes();
+    assert!(server.client().ok("GET", &path, &[], b"").body == film);
+    assert!(local_bytes() > before + (4 << 20), "the film was fetched");
+}

@@ -12,6 +12,7 @@ mod cross_project;
 pub(crate) mod draft_folder;
 pub(crate) mod favorites;
 mod file_counter;
+pub(crate) mod folder_size;
 pub(crate) mod hashes;
 pub(crate) mod holds;
 pub(crate) mod hosted;

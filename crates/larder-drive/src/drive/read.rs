@@ -9,6 +9,7 @@ use bytes::Bytes;
 use larder_core::manifest::LocatedExtent;
 use larder_core::{ChunkId, Error, ErrorKind, Extent, ManifestCursor, ManifestEntry, Node, Result};
 use parking_lot::Mutex;
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -20,6 +21,8 @@ pub struct FileReader {
     size_bytes: u64,
     /// For large files, caches the manifest pages leading to the most recently read offset.
     cursor: Mutex<ManifestCursor>,
+    /// Offloaded chunks that were charged to the drive's meter when they were prefetched, oldest first.
+    prepaid: Mutex<VecDeque<ChunkId>>,
     _pin: SnapshotPin,
 }
 
@@ -28,6 +31,12 @@ const MAX_PREFETCH_CHUNKS: usize = 128;
 /// The number of bytes that must arrive from a device before the reader is woken. Equals the amount that a
 /// frontend sends to its client at once.
 const WAKE_BYTES: u64 = 1 << 20;
+/// Offloaded chunks up to this size are charged as [`SMALL_FETCH_COST_BYTES`].
+const SMALL_FETCH_BYTES: u64 = 128 << 10;
+/// Every second small read can make the store fetch a whole region of 2 MiB.
+const SMALL_FETCH_COST_BYTES: u64 = 1 << 20;
+/// The number of prefetched chunks that a reader remembers, so that it does not pay for them twice.
+const MAX_PREPAID_CHUNKS: usize = 2 * MAX_PREFETCH_CHUNKS;
 
 impl Drive {
     /// Creates a reader for the version that `node` describes. Reads nothing yet.
@@ -47,6 +56,7 @@ impl Drive {
             node: node.clone(),
             size_bytes: root.size_bytes,
             cursor,
+            prepaid: Mutex::default(),
             _pin: pin,
         })
     }
@@ -66,7 +76,10 @@ impl FileReader {
     /// Returns the extent that holds byte `offset`, reading any manifest pages that are needed to find it.
     /// Returns `None` at or after the end of the file.
     pub fn extent(&self, offset: u64) -> Result<Option<LocatedExtent>> {
-        let load_page = |id: &ChunkId| self.drive.contents().chunk(self.node.id, id).map(Some);
+        let load_page = |id: &ChunkId| {
+            self.charge_read(Extent { id: *id, len_bytes: PAGE_BYTES.into() })?;
+            self.drive.contents().chunk(self.node.id, id).map(Some)
+        };
         Ok(self.cursor.lock().locate(offset, load_page)?.map(ManifestEntry::located))
     }
 
@@ -90,9 +103,10 @@ impl FileReader {
     /// result is empty only at the end of the file.
     ///
     /// # Errors
-    /// `Corrupt` if the stored data is damaged.
+    /// `Corrupt` if the stored data is damaged; errors from the [meter](Drive::metered).
     pub fn read(&self, offset: u64, max_bytes: usize) -> Result<Bytes> {
         let Some(located) = self.extent(offset)? else { return Ok(Bytes::new()) };
+        self.charge_read(located.extent)?;
         let load_chunk = |id: &ChunkId, _| self.drive.contents().chunk(self.node.id, id).map(Some);
         Ok(read_extent(located, offset, max_bytes as u64, load_chunk)?.unwrap_or_default())
     }
@@ -122,6 +136,7 @@ impl FileReader {
             }
         };
         let Some(located) = self.extent(offset)? else { return Ok(Bytes::new()) };
+        self.charge_read(located.extent)?;
         Ok(read_extent(located, offset, end.saturating_sub(offset), load_chunk)?.unwrap_or_default())
     }
 
@@ -149,11 +164,17 @@ impl FileReader {
         }
         let mut ids: Vec<ChunkId> = Vec::new();
         let mut needed_count = 0;
+        let mut needs_backup = false;
         let mut offset = range.start;
         while offset < range.end
             && ids.len() < MAX_PREFETCH_CHUNKS
             && let Ok(Some(LocatedExtent { start, extent })) = self.extent(offset)
         {
+            // The later chunks are fetched from the backup only if one of the first chunks is.
+            if offset < range.start + WAKE_BYTES || needs_backup {
+                let Ok(is_charged) = self.charge(extent) else { break };
+                needs_backup |= is_charged;
+            }
             if !extent.id.is_hole() {
                 ids.push(extent.id);
             }
@@ -178,6 +199,9 @@ impl FileReader {
             let is_page = matches!(entry, ManifestEntry::Page(_));
             if !id.is_hole() && upcoming.iter().all(|(other, _)| *other != id) {
                 let bytes = if is_page { PAGE_BYTES } else { u32::try_from(len_bytes).unwrap_or(u32::MAX) };
+                if self.charge(Extent { id, len_bytes: bytes.into() }).is_err() {
+                    break;
+                }
                 upcoming.push((id, bytes));
             }
             if is_page {
@@ -186,6 +210,33 @@ impl FileReader {
             offset = entry.located().start + len_bytes;
         }
         self.drive.contents().read_ahead(self.node.id, upcoming, ReadContext::default());
+    }
+
+    /// Charges an offloaded chunk to the drive's meter, unless the chunk is prepaid. Returns false if there
+    /// is no meter or the chunk is local.
+    fn charge(&self, Extent { id, len_bytes }: Extent) -> Result<bool> {
+        let Some(meter) = self.drive.fetch_meter() else { return Ok(false) };
+        if id.is_hole() || !self.drive.chunks().is_offloaded(&id) {
+            return Ok(false);
+        }
+        let mut prepaid = self.prepaid.lock();
+        if !prepaid.contains(&id) {
+            meter(if len_bytes <= SMALL_FETCH_BYTES { SMALL_FETCH_COST_BYTES } else { len_bytes })?;
+            if prepaid.len() == MAX_PREPAID_CHUNKS {
+                prepaid.pop_front();
+            }
+            prepaid.push_back(id);
+        }
+        Ok(true)
+    }
+
+    /// Charges a chunk that is read now. This uses up the payment, because a chunk that does not fit on the
+    /// disk is fetched again by every read.
+    fn charge_read(&self, extent: Extent) -> Result<()> {
+        if self.charge(extent)? {
+            self.prepaid.lock().retain(|id| *id != extent.id);
+        }
+        Ok(())
     }
 }
 

@@ -41,6 +41,9 @@ pub struct ProjectSettings {
     pub shared_quota: Option<Arc<dyn SharedQuota>>,
 }
 
+/// Approves a download of about this many bytes from the backup, or fails the read. May block.
+pub type FetchMeter = Box<dyn Fn(u64) -> Result<()> + Send + Sync>;
+
 /// The state that the drives of all projects of a server share.
 #[derive(Clone)]
 struct ServerState {
@@ -140,6 +143,7 @@ pub struct Drive {
     commits: Commits,
     listing: Listing,
     search: Search,
+    fetch_meter: Option<FetchMeter>,
 }
 
 impl Drive {
@@ -246,7 +250,7 @@ impl Drive {
             past: None,
             past_views: Mutex::default(),
         };
-        Ok(Arc::new(Self { project: Arc::new(project), tree, commits, listing, search }))
+        Ok(Arc::new(Self { project: Arc::new(project), tree, commits, listing, search, fetch_meter: None }))
     }
 
     /// Returns a view of this drive that shows only the names allowed by a device's rules. The view shares
@@ -260,6 +264,23 @@ impl Drive {
     /// assumed not to move.
     pub fn filtered_for_request(&self, placements: Arc<Placements>) -> Arc<Self> {
         self.view(FilteredCatalog::for_request(self.shared_catalog(), placements.clone()), placements)
+    }
+
+    /// Returns the same view, with [readers](Drive::reader) that ask `meter` before they fetch an offloaded
+    /// chunk. Views that are derived from the result are not metered.
+    pub fn metered(&self, meter: FetchMeter) -> Arc<Self> {
+        Arc::new(Self {
+            project: self.project.clone(),
+            tree: self.tree.clone(),
+            commits: self.commits.clone(),
+            listing: self.listing.for_view(self.tree.clone()),
+            search: self.search.for_view(self.tree.clone()),
+            fetch_meter: Some(meter),
+        })
+    }
+
+    pub(crate) fn fetch_meter(&self) -> Option<&FetchMeter> {
+        self.fetch_meter.as_ref()
     }
 
     /// Returns true if selective sync rules apply. Creating a name may then require a request to the server,
@@ -287,6 +308,7 @@ impl Drive {
             listing: self.listing.for_view(tree.clone()),
             search: self.search.for_view(tree.clone()),
             tree,
+            fetch_meter: None,
         })
     }
 
@@ -331,7 +353,7 @@ impl Drive {
             past: Some((self.clone(), time)),
             past_views: Mutex::default(),
         };
-        Arc::new(Self { project: Arc::new(project), tree, commits, listing, search })
+        Arc::new(Self { project: Arc::new(project), tree, commits, listing, search, fetch_meter: None })
     }
 
     /// Returns the open views of this project's past.

@@ -7,13 +7,12 @@ use crate::files::{open_named_project, parse_path};
 use crate::page::{MAX_PAGE_TEXT_BYTES, PageRequest};
 use crate::reply::{HandlerResult, Reply};
 use larder_api_common::rules::{self, RuleAuthor};
-use larder_core::{DrivePath, Name, NodeId, NodeKind, Result, stop};
+use larder_core::{DrivePath, Name, NodeKind, Result};
 use larder_device_proto::{RulesRecord, WireRulesUpdate};
-use larder_drive::{Drive, ListStart, SortBy, SortOrder};
+use larder_drive::{FolderSize, ListStart, SortBy, SortOrder};
 use larder_policy::selective_sync::{Placement, Rule, Rules, with_placement};
 use larder_services::{ProjectAction, Token, retry};
 use larder_store::DirEntry;
-use larder_store::catalog::entries;
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 use utoipa::ToSchema;
@@ -142,37 +141,6 @@ pub(crate) fn folders(call: &ApiCall) -> HandlerResult {
     PageRequest::from_call(call, &format!("{} {folder}", handle.id))?
         .at_most(MAX_PAGE_TEXT_BYTES / (path_text.len() + FOLDER_BYTES))
         .fill_from(found, key, to_entry)
-}
-
-/// The total size of the files under a folder.
-#[derive(Default)]
-struct FolderSize {
-    bytes: u64,
-    /// The number of entries that were read.
-    entries: usize,
-    /// True if every entry was read.
-    is_complete: bool,
-}
-
-impl FolderSize {
-    /// Adds up file sizes, reading at most `max_entries` entries.
-    fn measure(drive: &Drive, root: NodeId, max_entries: usize) -> Result<Self> {
-        let mut size = Self::default();
-        let mut folders = vec![root];
-        while let Some(folder) = folders.pop() {
-            stop::check()?;
-            for entry in entries(drive.catalog(), folder) {
-                if size.entries == max_entries {
-                    return Ok(size);
-                }
-                size.entries += 1;
-                let node = entry?.node;
-                size.bytes = size.bytes.saturating_add(node.size_bytes());
-                folders.extend(node.is_folder().then_some(node.id));
-            }
-        }
-        Ok(Self { is_complete: true, ..size })
-    }
 }
 
 fn describe(device: &Token, record: &RulesRecord) -> Result<RuleList> {

@@ -163,6 +163,7 @@ impl ShareLinks {
     /// Removes the counters of a link that was removed.
     pub(super) fn remove_counters(&self, link: &ShareLink) {
         self.received.lock().remove(&link.id);
+        self.fetch_budgets.lock().remove(&link.id);
         if !link.kind.allows_upload() {
             return;
         }

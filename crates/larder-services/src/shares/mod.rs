@@ -5,6 +5,7 @@
 //! links are removed, so that a later user with the same name cannot inherit them.
 //! See `docs/decisions/0192-share-links-follow-their-creator.md`.
 
+mod fetch_budget;
 mod incoming;
 mod listing;
 mod parcels;
@@ -54,6 +55,8 @@ pub struct ShareLinks {
     upload_locks: KeyedLocks,
     /// What each link has received since the server started, by link ID.
     received: Mutex<HashMap<String, incoming::Received>>,
+    /// What each link has fetched from the backup, by link ID.
+    fetch_budgets: Mutex<HashMap<String, Arc<Mutex<fetch_budget::FetchBudget>>>>,
 }
 
 impl ShareLinks {
@@ -71,6 +74,7 @@ impl ShareLinks {
             recent_visits: TokenUses::default(),
             upload_locks: KeyedLocks::default(),
             received: Mutex::default(),
+            fetch_budgets: Mutex::default(),
         })
     }
 

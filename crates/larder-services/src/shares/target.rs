@@ -1,7 +1,7 @@
 //! Resolves a share link's target, checks its password, and counts its downloads. Long requests recheck the
 //! link periodically, because it stops working when its creator may no longer share files.
 
-use super::ShareLinks;
+use super::{ShareLinks, fetch_budget};
 use crate::access::ProjectAction;
 use crate::callers::Caller;
 use crate::passwords::verify_password;
@@ -16,7 +16,8 @@ use std::sync::Arc;
 
 /// The target of a share link.
 pub struct ShareTarget {
-    /// The project's drive without desktop trashes, for a single request.
+    /// The project's drive without desktop trashes, for a single request. Reading offloaded files
+    /// spends the link's budget.
     pub drive: Arc<Drive>,
     /// The project's [`id_offset`].
     pub id_offset: u64,
@@ -70,6 +71,8 @@ impl ShareLinks {
             drive.catalog().names(node.id)?.into_iter().next().map(|(_, name)| name)
         };
         let upload_bytes_left = self.upload_bytes_left(link, &drive)?;
+        let budget = self.fetch_budgets.lock().entry(link.id.clone()).or_default().clone();
+        let drive = drive.metered(fetch_budget::meter(budget, link.id.clone(), drive.clone(), node.clone()));
         Ok(ShareTarget { drive, id_offset, node, name: name.ok_or_else(unknown_link)?, upload_bytes_left })
     }
 

@@ -1,7 +1,8 @@
 //! Tests share links: what they give access to and for how long, and who may create and remove them.
 
 use crate::support::{
-    DAY, PASSWORD, SECOND, Store, add_project, error_kind, operator, services, set_role, user, users, write,
+    DAY, PASSWORD, SECOND, Store, add_home_member, add_project, error_kind, log_in, operator, services,
+    set_role, user, users, write,
 };
 use larder_core::{DrivePath, ErrorKind, Name, NodeId, Result, Role, Timestamp};
 use larder_drive::{Actor, Drive, Frontend, WriteTarget};
@@ -13,6 +14,7 @@ use larder_services::{
 use larder_store::catalog::{RawTable, RecordTable, Unlink};
 use larder_store::{Durability, Op};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Ann's project, with the files `a` and `b`.
 struct Fixture {
@@ -540,4 +542,45 @@ fn links_into_a_desktop_trash_open_nothing() {
     let shared = open(&services, &whole).expect("the project opens").drive;
     assert_eq!(error_kind(shared.lookup(trash.id, &name("a"))), ErrorKind::NotFound);
     assert_eq!(shared.tree().total_bytes(NodeId::ROOT, 9).expect("it is listed"), Some(5));
+}
+
+#[test]
+fn links_have_a_budget_for_offloaded_files() {
+    let (services, store) = services();
+    add_home_member(&services, "ann", Role::Owner);
+    let ann = log_in(&services, "ann").expect("the password is right");
+    let drive = write_files(&services, &ann, "home");
+    write(&drive, "film", 2 << 20).expect("the file is written");
+    let file = drive.resolve(&DrivePath::from(vec![name("a")])).expect("the file exists");
+    let [link, other] =
+        [(); 2].map(|()| create_link(&services, &ann, "home", &new_share("/")).expect("ann may share").1);
+    let visit = |secret: &str| {
+        open(&services, secret).and_then(|target| target.drive.reader(&file)).expect("the link works")
+    };
+    let set_offloaded = |is_set| store.chunk_faults.is_offloaded.store(is_set, Ordering::Relaxed);
+    visit(&link).read(0, 5).expect("local files are free");
+
+    // A small chunk costs 1 MiB. Prefetching pays for it once, whether or not the visitor stays to read it.
+    set_offloaded(true);
+    visit(&link).prefetch(0..5);
+    let reader = visit(&link);
+    reader.prefetch(0..5);
+    reader.prefetch(0..5);
+    let reads = (0..200_000).take_while(|_| reader.stream(0, 5).is_ok()).count();
+    assert_eq!(reads, 100 * 1024 + 5 * 2 - 1);
+    assert_eq!(error_kind(visit(&link).read(0, 5)), ErrorKind::RateLimited);
+
+    visit(&other).read(0, 5).expect("each link has its own budget");
+    drive.reader(&file).and_then(|reader| reader.read(0, 5)).expect("members are not affected");
+    set_offloaded(false);
+    visit(&link).read(0, 5).expect("local files are still served");
+    set_offloaded(true);
+
+    write(&drive, "new", 1 << 20).expect("the file is written");
+    store.clock.advance(DAY);
+    assert_eq!((0..10).take_while(|_| reader.stream(0, 5).is_ok()).count(), 5, "new files add to the budget");
+    store.clock.jump(30 * DAY);
+    assert_eq!(error_kind(reader.read(0, 5)), ErrorKind::RateLimited);
+    store.clock.advance(29 * DAY);
+    reader.read(0, 5).expect("a new period has started");
 }

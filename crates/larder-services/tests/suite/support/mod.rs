@@ -49,6 +49,8 @@ pub struct Store {
     pub projects: Arc<MemoryProjects>,
     pub clock: Clock,
     pub faults: Faults,
+    /// The faults of the chunks in `home`.
+    pub chunk_faults: Faults,
 }
 
 impl Store {
@@ -58,7 +60,7 @@ impl Store {
         let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
         let catalog: Arc<dyn Catalog> = Arc::new(Faulty::new(catalog, faults.clone()));
         let projects = Arc::new(MemoryProjects::new(catalog.clone()));
-        Self { catalog, projects, clock, faults }
+        Self { catalog, projects, clock, faults, chunk_faults: Faults::default() }
     }
 
     pub fn open(&self) -> Result<Arc<Services>> {
@@ -69,7 +71,7 @@ impl Store {
     /// simulates damage.
     pub fn open_with(&self, store: Arc<dyn ProjectStore>) -> Result<Arc<Services>> {
         let Self { catalog, clock, .. } = self;
-        let chunks = Arc::new(MemoryChunks::default());
+        let chunks = Arc::new(Faulty::new(MemoryChunks::default(), self.chunk_faults.clone()));
         let deps = DriveDeps { chunks, catalog: catalog.clone(), clock: clock.clone(), random };
         let home = Drive::open(deps, DriveSettings::default())?;
         let deps = ServicesDeps { store, home, clock: clock.clone(), random };
