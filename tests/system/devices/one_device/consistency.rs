@@ -90,9 +90,18 @@ const LIBREOFFICE: Application = Application {
     write_script: r#"
         export UNO_PATH=/usr/lib/libreoffice/program SAL_USE_VCLPLUGIN=svp
         PYTHONPATH=$UNO_PATH /usr/bin/python3 -c '
-import officehelper, os, time, uno
+import os, subprocess, time, uno
 from com.sun.star.beans import PropertyValue
-desktop = officehelper.bootstrap().getByName("/singletons/com.sun.star.frame.theDesktop")
+from com.sun.star.connection import NoConnectException
+pipe = "pipe,name=larder%d;urp;" % os.getpid()
+office = subprocess.Popen(["soffice", "--nologo", "--nodefault", "--accept=" + pipe])
+resolver = uno.getComponentContext().ServiceManager.createInstance("com.sun.star.bridge.UnoUrlResolver")
+context = None
+while context is None:
+    assert office.poll() is None, "LibreOffice has exited"
+    try: context = resolver.resolve("uno:" + pipe + "StarOffice.ComponentContext")
+    except NoConnectException: time.sleep(0.1)
+desktop = context.getByName("/singletons/com.sun.star.frame.theDesktop")
 url = uno.systemPathToFileUrl(os.path.abspath("letter.odt"))
 is_new = not os.path.exists("letter.odt")
 hidden = (PropertyValue(Name="Hidden", Value=True),)
