@@ -20,7 +20,7 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(3600);
 /// The maximum number of entries that are read to measure a shared folder.
 const MAX_MEASURED_ENTRIES: usize = 1_000_000;
 
-/// What a link has fetched in the current period. Times are those of the monotonic clock.
+/// What a link has fetched in the current period. Times are read from the monotonic clock.
 #[derive(Default)]
 pub(super) struct FetchBudget {
     period_end: Duration,
