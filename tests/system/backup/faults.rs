@@ -213,13 +213,27 @@ pub(super) fn lost_objects_are_reported_and_do_not_trap_the_drive() {
 
 #[test]
 fn restore_needs_salvage_to_skip_lost_data() {
+    let log = salvage_film(Random::seeded());
+    // If the damage hits a record header, the report has only a general warning.
+    assert!(log.contains("Damaged  /film") || log.contains("changes to files and folders are lost"), "{log}");
+}
+
+#[test]
+fn salvage_does_not_take_lost_data_for_offloaded_data() {
+    // With this content, the damage covers an offset at which the store checks whether a chunk is offloaded.
+    let log = salvage_film(Random::new(1_900_532_284));
+    assert!(log.contains("Damaged  /film"), "{log}");
+}
+
+/// Salvages a backup with a flipped bit in the middle of a random file, and returns the new server's output.
+fn salvage_film(mut random: Random) -> String {
     let (bucket, objects) = bucket_in_memory();
     let url = bucket.url("home");
     let home = backup_env(&["--backup", &url, "--backup-interval", "1d"]);
     let server = home.start();
     put(&mut server.client(), "letter", b"before the damage");
     backup(&home, "run");
-    put(&mut server.client(), "film", &Random::seeded().bytes(2 * MIB));
+    put(&mut server.client(), "film", &random.bytes(2 * MIB));
     backup(&home, "run");
     server.kill();
     let size = |name: &String| objects.body(name).map_or(0, |body| body.len() as u64);
@@ -233,9 +247,11 @@ fn restore_needs_salvage_to_skip_lost_data() {
     let server = replacement.start();
     assert_eq!(get(&mut server.client(), "letter"), b"before the damage");
     let log = replacement.log();
-    assert!(log.contains("Restored the drive as of") && log.contains("Lost     log/"), "{log}");
+    assert!(log.contains("Restored the drive as of"), "{log}");
+    assert!(log.lines().any(|line| line.starts_with("Lost ") && line.contains(" log/")), "{log}");
     assert!(log.contains("`larder restore --local`"), "{log}");
     server.stop();
+    log
 }
 
 #[test]

@@ -333,7 +333,11 @@ fn salvage_parts(
 ) -> Result<()> {
     for part in parts {
         if remote.salvage_part(number, file, part)?.is_some() {
-            losses.add(std::slice::from_ref(&part.0))?;
+            let (name, range) = part;
+            losses.add(std::slice::from_ref(name))?;
+            // Replace the holes with zeros, because a scrub takes a hole for offloaded data and skips it.
+            let bytes = file.read_at(range.start.into(), range.len())?;
+            file.write_at(&mut [IoSlice::new(&bytes)], range.start.into())?;
         }
     }
     finish_salvage(Format { store_id: target.store_id }, number, file)
