@@ -5,12 +5,14 @@ mod rows;
 use rows::{Goal, ROWS, Row};
 use std::fmt::Write;
 
+const HEADER: &str = "| Workload | Larder | Peers | Target | Met |\n|---|---:|---|---|---|\n";
+
 /// The measured values.
 #[derive(Default)]
 pub struct Table {
     values: Vec<(&'static str, &'static str, Vec<f64>)>,
     notes: Vec<String>,
-    /// Results with their own columns, as Markdown and as JSON lines.
+    /// Rows that are already formatted, as Markdown and as JSON lines.
     custom_markdown: String,
     custom_json: String,
 }
@@ -25,7 +27,7 @@ impl Table {
         }
     }
 
-    /// Adds results that have their own columns, in both output formats.
+    /// Adds formatted rows, in both output formats.
     pub fn append(&mut self, markdown: &str, json: &str) {
         eprint!("{markdown}");
         self.custom_markdown += markdown;
@@ -43,20 +45,9 @@ impl Table {
     /// Returns the table as Markdown. Each row has Larder's median with its range, and each peer's median
     /// with the factor by which Larder is better.
     pub fn markdown(&self) -> String {
-        let mut text = String::new();
-        let mut header: Vec<&str> = Vec::new();
+        let mut text = String::from(HEADER);
         for row in ROWS.iter().filter(|row| self.values.iter().any(|(id, ..)| *id == row.id)) {
-            let peers = self.peers(row.id);
-            let names: Vec<&str> = peers.iter().map(|(name, _)| *name).collect();
-            if text.is_empty() || (names != header && !names.is_empty()) {
-                let columns =
-                    |cell: &dyn Fn(&str) -> String| names.iter().map(|n| cell(n)).collect::<String>();
-                let _ =
-                    writeln!(text, "\n| work | larder |{} target | met |", columns(&|n| format!(" {n} |")));
-                let _ = writeln!(text, "|---|---:|{}---|---|", columns(&|_| "---:|".into()));
-                header = names;
-            }
-            let _ = writeln!(text, "{}", self.format_row(row, &peers, header.len()));
+            text += &self.format_row(row);
         }
         text += &self.custom_markdown;
         for note in &self.notes {
@@ -65,21 +56,20 @@ impl Table {
         text
     }
 
-    fn format_row(&self, row: &Row, peers: &[(&'static str, f64)], columns: usize) -> String {
+    fn format_row(&self, row: &Row) -> String {
         let ours = self.get(row.id, "larder");
-        let mut line = format!("| {} ({}) | {} |", row.workload, row.unit, ours.map_or("–".into(), range));
         let our_median = ours.map(median);
-        for (_, value) in peers {
+        let peers = self.peers(row.id);
+        let mut compared = Vec::new();
+        for (name, value) in &peers {
             let ratio = our_median.map_or(String::new(), |ours| ratio(row, ours, *value));
-            let _ = write!(line, " {}{ratio} |", format_value(*value));
+            compared.push(format!("{name}: {}{ratio}", format_value(*value)));
         }
-        line.extend(std::iter::repeat_n("  |", columns.saturating_sub(peers.len())));
         let goals: Vec<String> = row.goals.iter().map(|goal| format_goal(goal, row)).collect();
         let verdict =
-            our_median.and_then(|ours| row.goals.iter().map(|goal| is_met(goal, row, ours, peers)).min());
-        let verdict = verdict.map_or("", |met| if met { "yes" } else { "**no**" });
-        let _ = write!(line, " {} | {verdict} |", goals.join(", "));
-        line
+            our_median.and_then(|ours| row.goals.iter().map(|goal| is_met(goal, row, ours, &peers)).min());
+        let workload = format!("{} ({})", row.workload, row.unit);
+        markdown_row(&workload, &ours.map_or("–".into(), range), &compared, &goals.join(", "), verdict)
     }
 
     /// Returns one JSON object per line: row, contender, unit, values, median.
@@ -106,6 +96,18 @@ impl Table {
         let rows = self.values.iter().filter(|(row, name, _)| *row == id && *name != "larder");
         rows.map(|(_, name, values)| (*name, median(values))).collect()
     }
+}
+
+/// Formats one line of the Markdown table.
+pub fn markdown_row(
+    workload: &str,
+    ours: &str,
+    peers: &[String],
+    target: &str,
+    is_met: Option<bool>,
+) -> String {
+    let verdict = is_met.map_or("", |is_met| if is_met { "yes" } else { "**no**" });
+    format!("| {workload} | {ours} | {} | {target} | {verdict} |\n", peers.join("; "))
 }
 
 /// Returns the median of `values`. For an even count, it is the mean of the two middle values.

@@ -129,7 +129,12 @@ pub const ROWS: &[Row] = &[
         "flushes",
         &[Goal::AtMost(30.0)],
     ),
-    row("seq_write", "sequential write of 1 GiB with fsync", "MiB/s", &[Goal::Peer("ext4", 0.7)]),
+    row(
+        "seq_write",
+        "local mount: sequential write of 1 GiB with fsync",
+        "MiB/s",
+        &[Goal::Peer("ext4", 0.7)],
+    ),
     row("seq_read_warm", "read back warm", "MiB/s", &[Goal::Peer("ext4", 0.9)]),
     row("seq_read_cold", "read back cold", "MiB/s", &[Goal::Peer("ext4", 0.7)]),
     row("create", "create 10,000 files of 4 KiB", "files/s", &MOUNTS),

@@ -45,7 +45,6 @@ const MEMORY_BYTES: u64 = 256 * MIB;
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     // The peers mount concurrently, and must not both set this up.
     fuse_control(&options.scratch)?;
-    table.append(report::HEADER, "");
     for (generate, workloads) in workloads::ALL {
         let selected: Vec<_> = workloads.iter().filter(|work| options.includes_workload(work.name)).collect();
         let Some(first) = selected.first() else { continue };

@@ -1,14 +1,9 @@
-//! Formats the results, with one line for each workload and contender.
+//! Formats the results, as one table row for each workload and one JSON line for each contender.
 
 use super::workloads::{Target, Workload};
 use crate::slow_link::Traffic;
-use crate::table::Table;
+use crate::table::{Table, markdown_row};
 
-/// The head of the Markdown table.
-pub const HEADER: &str = "
-| work | contender | s | × limit | requests | MB down | MB up | MB fetched | target | met |
-|---|---|---:|---:|---:|---:|---:|---:|---|---|
-";
 const CUTOFF_NOTE: &str = "home: ≈ and > mark runs that were cut off. ≈ is extrapolated from the files that \
     were done, and > is the figure at the cutoff.";
 /// The share of a workload that has to be done for an extrapolation.
@@ -41,8 +36,10 @@ pub struct Outcome {
 pub fn add(table: &mut Table, work: &Workload, bounds: &Bounds, outcomes: &[(&str, Outcome)]) {
     let Bounds { needed_bytes, limit_seconds, .. } = *bounds;
     let rclone = outcomes.iter().find(|(name, _)| *name == "rclone mount").map(|(_, outcome)| outcome);
-    let mut label =
-        format!("{} ({:.3} MB, limit {limit_seconds:.2} s)", work.label, needed_bytes as f64 / 1e6);
+    let mut ours = String::from("–");
+    let mut peers = Vec::new();
+    let (mut target, mut is_met) = (String::new(), None);
+    let mut json = String::new();
     for (name, outcome) in outcomes {
         let (mark, figures, scale) = match outcome.cut_off_at {
             None => ("", "measured", 1.0),
@@ -52,36 +49,30 @@ pub fn add(table: &mut Table, work: &Workload, bounds: &Bounds, outcomes: &[(&st
         let seconds = outcome.seconds * scale;
         let Traffic { requests, down_bytes, up_bytes } = outcome.traffic;
         let [requests, down, up] = [requests, down_bytes, up_bytes].map(|n| (n as f64 * scale) as u64);
-        let megabytes = |bytes: u64| format!("{mark}{:.3}", bytes as f64 / 1e6);
+        if *name == "larder" {
+            let megabytes = (down + up) as f64 / 1e6;
+            ours = format!("{mark}{seconds:.2} ({requests} req., {megabytes:.2} MB)");
+            (target, is_met) = judge(work.target, bounds, outcome, rclone);
+            is_met = is_met.map(|is_met| is_met && outcome.cut_off_at.is_none());
+        } else {
+            peers.push(format!("{name}: {mark}{seconds:.2}"));
+        }
         // Only HTTP requests are counted.
         let requests = (*name != "sshfs").then_some(requests);
-        let (target, is_met) =
-            judge(if *name == "larder" { work.target } else { Target::None }, bounds, outcome, rclone);
-        let cells = [
-            std::mem::take(&mut label),
-            name.to_string(),
-            format!("{mark}{seconds:.2}"),
-            format!("{mark}{:.2}", seconds / limit_seconds),
-            requests.map_or("–".into(), |n| format!("{mark}{n}")),
-            megabytes(down),
-            megabytes(up),
-            outcome.fetched_bytes.map_or("–".into(), megabytes),
-            target,
-            is_met.map_or("", |is_met| if is_met && mark.is_empty() { "yes" } else { "**no**" }).into(),
-        ];
         let [requests, fetched] =
             [requests, outcome.fetched_bytes].map(|n| n.map_or("null".into(), |n| n.to_string()));
-        let json = format!(
+        json += &format!(
             "{{\"row\":\"home_{}\",\"contender\":{name:?},\"figures\":{figures:?},\"seconds\":{seconds},\
              \"limit_seconds\":{limit_seconds},\"requests\":{requests},\"down_bytes\":{down},\
              \"up_bytes\":{up},\"needed_bytes\":{needed_bytes},\"fetched_bytes\":{fetched}}}\n",
             work.name
         );
-        table.append(&format!("| {} |\n", cells.join(" | ")), &json);
         if outcome.cut_off_at.is_some() {
             table.note(CUTOFF_NOTE.into());
         }
     }
+    let label = format!("home connection: {} (s; limit {limit_seconds:.2})", work.label);
+    table.append(&markdown_row(&label, &ours, &peers, &target, is_met), &json);
 }
 
 /// Describes the target, and returns whether Larder's figures meet it, if that is known.
@@ -120,9 +111,9 @@ mod tests {
         let grep = &ALL[0].1[0];
         let bounds = Bounds { needed_bytes: 0, limit_seconds: 2.0, stored_bytes: 0 };
         for (cut_off_at, time, verdict) in [
-            (None, "| 3.00 | 1.50 |", "| yes |"),
-            (Some(0.25), "| ≈ 12.00 | ≈ 6.00 |", "| **no** |"),
-            (Some(0.0), "| > 3.00 | > 1.50 |", "| **no** |"),
+            (None, "| 3.00 (", "| yes |"),
+            (Some(0.25), "| ≈ 12.00 (", "| **no** |"),
+            (Some(0.0), "| > 3.00 (", "| **no** |"),
         ] {
             let mut table = Table::default();
             let outcome = Outcome { seconds: 3.0, cut_off_at, ..Outcome::default() };
