@@ -41,7 +41,7 @@ impl MoveGuard {
             context.options.config.clone(),
             context.store().ok().and_then(|store| store.encryption_key),
         ];
-        for path in own.into_iter().flatten().chain(tls_files(context)) {
+        for path in own.into_iter().flatten().chain(configured_files(context)) {
             for part in target_and_links(&path) {
                 in_use.push((part, "used by Larder itself".to_owned()));
             }
@@ -62,14 +62,14 @@ impl MoveGuard {
     }
 }
 
-/// Returns the TLS files that any configuration file names. The server may use a different configuration file
-/// than this command does.
-fn tls_files(context: &CliContext) -> Vec<PathBuf> {
+/// Returns the certificates and secrets that any configuration file names. The server may use a different
+/// configuration file than this command does.
+fn configured_files(context: &CliContext) -> Vec<PathBuf> {
     let configs = [context.options.config.clone(), paths::user_config(), Some(SYSTEM_CONFIG_FILE.into())];
     let mut files = Vec::new();
     for text in configs.into_iter().flatten().filter_map(|path| fs::read_to_string(path).ok()) {
         let settings: toml::Table = toml::from_str(&text).unwrap_or_default();
-        for key in ["tls-cert", "tls-key"] {
+        for key in ["tls-cert", "tls-key", "encryption-key", "backup-key", "oidc-client-secret"] {
             files.extend(settings.get(key).and_then(toml::Value::as_str).map(PathBuf::from));
         }
     }

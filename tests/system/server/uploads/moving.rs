@@ -246,12 +246,13 @@ fn mounts_and_synced_folders_and_the_drive_are_left_alone() {
 }
 
 #[test]
-fn tls_files_are_left_alone() {
+fn certificates_and_secrets_are_left_alone() {
     let env = TestEnv::new();
     let server = env.start();
     let kept = [
         ("tls/configured-key", "unrecognizable"),
         ("tls/configured-cert", "unrecognizable"),
+        ("tls/secret", "unrecognizable"),
         ("tls/pkcs8", "-----BEGIN PRIVATE KEY-----\n"),
         ("tls/sec1", "Bag Attributes\r\n-----BEGIN EC PRIVATE KEY-----\r\n"),
         ("tls/chain", "-----BEGIN CERTIFICATE-----\n"),
@@ -262,7 +263,10 @@ fn tls_files_are_left_alone() {
     write(&env.path("tls/notes"), "Keys start with -----BEGIN PRIVATE KEY-----\n");
     let (folder, config) = (env.path("tls"), env.path("tls.toml"));
     std::os::unix::fs::symlink("configured-cert", folder.join("link")).expect("the link is created");
-    let settings = format!("tls-key = '{0}/configured-key'\ntls-cert = '{0}/link'", folder.display());
+    let settings = format!(
+        "tls-key = '{0}/configured-key'\ntls-cert = '{0}/link'\noidc-client-secret = '{0}/secret'",
+        folder.display()
+    );
     fs::write(&config, settings).expect("the file is written");
     let output = env.run(&["copy", "--move", text(&folder), "home", "--config", text(&config)], TIMEOUT_S);
     assert!(output.code() == 1 && !folder.join("notes").exists(), "{output}");
