@@ -60,7 +60,8 @@ pub fn copy_toolchain(target: &Path) {
     let source = process::ok("rustc", &["--print", "sysroot"], 60).stdout;
     let source = format!("{}/", source.trim());
     let target = target.display().to_string();
-    process::ok("rsync", &[&["-a"], filters, &[source.as_str(), &target]].concat(), 300);
+    let options = ["-a", "--no-owner", "--no-group"];
+    process::ok("rsync", &[&options, filters, &[source.as_str(), &target]].concat(), 300);
 }
 
 /// Returns the library directory given by the environment variable `name`. If the directory or `interpreter`
