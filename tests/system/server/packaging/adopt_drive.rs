@@ -9,7 +9,8 @@ const SETUP_SCRIPT: &str = r#"
     mount -t overlay overlay -o lowerdir=/etc,upperdir=etc,workdir=etc.work /etc
     rm -rf /etc/larder
     mount --bind lib /var/lib
-    cp /etc/passwd passwd
+    # Hide real users with these names, because the tests would move their drives.
+    grep -Ev '^(anna|larder):' /etc/passwd > passwd
     echo "anna:x:64001:64001::$PLACE/home:/bin/sh" >> passwd
     echo "larder:x:64002:64002::/var/lib/larder:/bin/sh" >> passwd
     mount --bind passwd /etc/passwd
