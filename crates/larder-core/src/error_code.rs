@@ -79,6 +79,10 @@ error_codes! {
     LastOwner = "last-owner", "The change would leave a project without an owner.";
     LinkExpired = "link-expired", "The link has expired, has been used or revoked, or never existed.";
     LinkFull = "link-full", "The upload link has already received its limit of `max` files.";
+    LinkTrafficLimit = "link-traffic-limit", "The link has used up its budget for offloaded files.";
+
+    // The change feed.
+    ServerRestored = "server-restored", "The server was restored from a backup that is older than the cursor.";
 
     // Rooms and transfers.
     RoomNotFound = "room-not-found", "No open room has this code.";

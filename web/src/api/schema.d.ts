@@ -3175,6 +3175,8 @@ export interface components {
          *     - `last-owner`: The change would leave a project without an owner.
          *     - `link-expired`: The link has expired, has been used or revoked, or never existed.
          *     - `link-full`: The upload link has already received its limit of `max` files.
+         *     - `link-traffic-limit`: The link has used up its budget for offloaded files.
+         *     - `server-restored`: The server was restored from a backup that is older than the cursor.
          *     - `room-not-found`: No open room has this code.
          *     - `part-damaged`: A part of a room transfer arrived damaged.
          *     - `no-activity`: The room transfer stalled. Repeating the offer resumes it.
@@ -3191,7 +3193,7 @@ export interface components {
          *     - `interrupted`: Command line only: a signal stopped the command.
          * @enum {string}
          */
-        ErrorCode: "not-found" | "exists" | "not-a-directory" | "is-a-directory" | "not-empty" | "invalid" | "name-too-long" | "too-large" | "too-many-links" | "denied" | "read-only" | "locked" | "conflict" | "no-space" | "quota-exceeded" | "rate-limited" | "out-of-memory" | "unavailable" | "corrupt" | "internal" | "unsupported" | "invalid-credentials" | "second-factor-required" | "second-factor-wrong" | "recent-login-required" | "csrf-token-required" | "password-length" | "name-taken" | "role-required" | "user-not-found" | "already-member" | "last-owner" | "link-expired" | "link-full" | "room-not-found" | "part-damaged" | "no-activity" | "sender-left" | "receiver-left" | "room-closed" | "transfer-rejected" | "transfer-cancelled" | "transfer-expired" | "transfer-failed" | "source-failed" | "source-unreachable" | "unknown-command" | "interrupted";
+        ErrorCode: "not-found" | "exists" | "not-a-directory" | "is-a-directory" | "not-empty" | "invalid" | "name-too-long" | "too-large" | "too-many-links" | "denied" | "read-only" | "locked" | "conflict" | "no-space" | "quota-exceeded" | "rate-limited" | "out-of-memory" | "unavailable" | "corrupt" | "internal" | "unsupported" | "invalid-credentials" | "second-factor-required" | "second-factor-wrong" | "recent-login-required" | "csrf-token-required" | "password-length" | "name-taken" | "role-required" | "user-not-found" | "already-member" | "last-owner" | "link-expired" | "link-full" | "link-traffic-limit" | "server-restored" | "room-not-found" | "part-damaged" | "no-activity" | "sender-left" | "receiver-left" | "room-closed" | "transfer-rejected" | "transfer-cancelled" | "transfer-expired" | "transfer-failed" | "source-failed" | "source-unreachable" | "unknown-command" | "interrupted";
         /** @description An audit log event. */
         Event: {
             /**

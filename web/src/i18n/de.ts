@@ -211,6 +211,7 @@ export const core: CoreTexts = {
       "second-factor-wrong": "Dieser Code ist falsch. Gib den nächsten ein.",
       "link-expired": "Dieser Link gilt nicht mehr. Bitte um einen neuen.",
       "link-full": "Dieser Link nimmt keine Dateien mehr an. Bitte um einen neuen.",
+      "link-traffic-limit": "Das Datenvolumen dieses Links ist aufgebraucht. Bitte um einen neuen.",
       "user-not-found": "Niemand hat diesen Namen. Prüfe deine Eingabe.",
       "already-member": "Diese Person ist schon Mitglied.",
       "last-owner": "Jedes Projekt braucht einen Besitzer. Wähle zuerst einen anderen.",

@@ -215,6 +215,7 @@ export const core = {
       "second-factor-wrong": "This code is wrong. Enter the next one.",
       "link-expired": "This link no longer works. Ask for a new one.",
       "link-full": "This link accepts no more files. Ask for a new one.",
+      "link-traffic-limit": "This link has reached its traffic limit. Ask for a new one.",
       "user-not-found": "Nobody has this name. Check the spelling.",
       "already-member": "This person is already a member.",
       "last-owner": "Every project needs an owner. Choose another one first.",

@@ -3,7 +3,7 @@
 //! Like the counter of received bytes, the budget is kept only in memory, because visitors cannot restart the
 //! server. See `docs/design/users.md`.
 
-use larder_core::{Error, ErrorKind, Node};
+use larder_core::{Error, ErrorCode, ErrorKind, Node};
 use larder_drive::{Drive, FetchMeter, FolderSize};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -63,7 +63,7 @@ pub(super) fn meter(
         }
         if !budget.has_room(bytes) {
             let message = "this link has reached its traffic limit: ask its sender for a new link";
-            return Err(Error::new(ErrorKind::RateLimited, message));
+            return Err(Error::new(ErrorKind::RateLimited, message).with_code(ErrorCode::LinkTrafficLimit));
         }
         budget.spent_bytes += bytes;
         Ok(())

@@ -4,7 +4,7 @@ use crate::support::{
     DAY, PASSWORD, SECOND, Store, add_home_member, add_project, error_kind, log_in, operator, services,
     set_role, user, users, write,
 };
-use larder_core::{DrivePath, ErrorKind, Name, NodeId, Result, Role, Timestamp};
+use larder_core::{DrivePath, ErrorCode, ErrorKind, Name, NodeId, Result, Role, Timestamp};
 use larder_drive::{Actor, Drive, Frontend, WriteTarget};
 use larder_rest_proto::time::rfc3339;
 use larder_services::{
@@ -568,7 +568,8 @@ fn links_have_a_budget_for_offloaded_files() {
     reader.prefetch(0..5);
     let reads = (0..200_000).take_while(|_| reader.stream(0, 5).is_ok()).count();
     assert_eq!(reads, 100 * 1024 + 5 * 2 - 1);
-    assert_eq!(error_kind(visit(&link).read(0, 5)), ErrorKind::RateLimited);
+    let error = visit(&link).read(0, 5).expect_err("the budget is used up");
+    assert_eq!((error.kind(), error.code()), (ErrorKind::RateLimited, ErrorCode::LinkTrafficLimit));
 
     visit(&other).read(0, 5).expect("each link has its own budget");
     drive.reader(&file).and_then(|reader| reader.read(0, 5)).expect("members are not affected");
