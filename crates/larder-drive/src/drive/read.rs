@@ -8,6 +8,7 @@ use crate::{Drive, SnapshotPin};
 use bytes::Bytes;
 use larder_core::manifest::LocatedExtent;
 use larder_core::{ChunkId, Error, ErrorKind, Extent, ManifestCursor, ManifestEntry, Node, Result};
+use larder_store::log::fetch_cost_bytes;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -31,10 +32,6 @@ const MAX_PREFETCH_CHUNKS: usize = 128;
 /// The number of bytes that must arrive from a device before the reader is woken. Equals the amount that a
 /// frontend sends to its client at once.
 const WAKE_BYTES: u64 = 1 << 20;
-/// Offloaded chunks up to this size are charged as [`SMALL_FETCH_COST_BYTES`].
-const SMALL_FETCH_BYTES: u64 = 128 << 10;
-/// Every second small read can make the store fetch a whole region of 2 MiB.
-const SMALL_FETCH_COST_BYTES: u64 = 1 << 20;
 /// The number of prefetched chunks that a reader remembers, so that it does not pay for them twice.
 const MAX_PREPAID_CHUNKS: usize = 2 * MAX_PREFETCH_CHUNKS;
 
@@ -221,7 +218,7 @@ impl FileReader {
         }
         let mut prepaid = self.prepaid.lock();
         if !prepaid.contains(&id) {
-            meter(if len_bytes <= SMALL_FETCH_BYTES { SMALL_FETCH_COST_BYTES } else { len_bytes })?;
+            meter(fetch_cost_bytes(len_bytes))?;
             if prepaid.len() == MAX_PREPAID_CHUNKS {
                 prepaid.pop_front();
             }

@@ -44,6 +44,7 @@ mod stats;
 mod verified_records;
 
 pub use appender::SyncStats;
+pub use backup_format::fetch_cost_bytes;
 pub use disk::Disk;
 pub use inventory::Inventory;
 pub use io_trace::{IoEvent, IoOperation, IoTrace};

@@ -44,6 +44,12 @@ const REGION_BYTES: u32 = 2 << 20;
 /// The number of regions that [`RemoteLog::missed_regions`] remembers.
 const MAX_MISSED_REGIONS: usize = 64;
 
+/// Returns how many bytes a read of an offloaded chunk of `len_bytes` can fetch from the backup, on average.
+pub fn fetch_cost_bytes(len_bytes: u64) -> u64 {
+    // Every second small read can fetch a whole region.
+    if len_bytes <= SMALL_READ_BYTES.into() { u64::from(REGION_BYTES) / 2 } else { len_bytes }
+}
+
 /// The outcome of fetching a region, shared by all readers that wait for it.
 type RegionFetch = Arc<OnceLock<Result<bool>>>;
 
