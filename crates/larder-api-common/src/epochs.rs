@@ -23,7 +23,7 @@
 //! given to clients. Otherwise a project's members could see how much is being written in all other projects.
 
 use crate::ProjectAccess;
-use larder_core::{DeterministicCipher, Error, ErrorKind, Result, hex};
+use larder_core::{DeterministicCipher, Error, ErrorCode, Result, hex};
 use larder_device_proto::encode_cursor;
 use larder_drive::{Actor, Drive, Frontend};
 use larder_store::catalog::record_keys::settings;
@@ -130,8 +130,8 @@ impl Epochs {
         let Some((number, encrypted)) = client_cursor.0.split_first_chunk::<NUMBER_BYTES>() else {
             return self.validate(client_cursor);
         };
-        let cursor =
-            cipher.decrypt_bytes(&context(number), encrypted.to_vec()).ok_or_else(cursor_lost_error)?;
+        // The key differs if the backup was made before the server first needed one.
+        let cursor = cipher.decrypt_bytes(&context(number), encrypted.to_vec()).ok_or_else(restored_error)?;
         self.validate(&Cursor([&number[..], &cursor].concat()))
     }
 
@@ -147,9 +147,12 @@ impl Epochs {
         let Some((number, cursor)) = client_cursor.0.split_first_chunk::<NUMBER_BYTES>() else {
             return Err(Error::invalid("malformed change feed cursor"));
         };
-        let index = self.0.iter().position(|epoch| epoch.number == *number).ok_or_else(cursor_lost_error)?;
+        let Some(index) = self.0.iter().position(|epoch| epoch.number == *number) else {
+            let has_expired = self.0.len() == MAX_EPOCHS && cursor <= &self.0[0].began[..];
+            return Err(if has_expired { expired_error() } else { restored_error() });
+        };
         match self.0.get(index + 1) {
-            Some(next) if cursor > &next.began[..] => Err(cursor_lost_error()),
+            Some(next) if cursor > &next.began[..] => Err(restored_error()),
             _ => Ok(Cursor(cursor.to_vec())),
         }
     }
@@ -176,8 +179,13 @@ impl ProjectAccess {
     }
 }
 
-fn cursor_lost_error() -> Error {
-    Error::new(ErrorKind::Conflict, "the change feed no longer reaches back to this cursor")
+fn expired_error() -> Error {
+    Error::conflict("the change feed no longer reaches back to this cursor")
+}
+
+fn restored_error() -> Error {
+    Error::conflict("the server was restored from a backup that is older than this cursor")
+        .with_code(ErrorCode::ServerRestored)
 }
 
 /// Returns the encryption context for an epoch's cursors, which prevents a cursor from being valid in another
@@ -189,7 +197,7 @@ fn context(number: &[u8; NUMBER_BYTES]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_core::Timestamp;
+    use larder_core::{ErrorKind, Timestamp};
     use larder_drive::{Clock, DriveDeps, DriveSettings};
     use larder_store::KvCatalog;
     use larder_store::memory::{MemoryChunks, MemoryKv};
@@ -215,11 +223,11 @@ mod tests {
             Cursor(vec![9])
         );
         for restored in [epochs(&[(1, 0), (2, 5), (4, 7)]), epochs(&[(1, 0), (4, 4)])] {
-            assert_eq!(
-                restored.validate(&client_cursor).expect_err("the changes are lost").kind(),
-                ErrorKind::Conflict
-            );
+            let error = restored.validate(&client_cursor).expect_err("the changes are lost");
+            assert_eq!((error.kind(), error.code()), (ErrorKind::Conflict, ErrorCode::ServerRestored));
         }
+        let expired = epochs(&[(3, 9); MAX_EPOCHS]).validate(&client_cursor).expect_err("the epoch is gone");
+        assert_eq!(expired.code(), ErrorCode::Conflict);
         assert_eq!(
             before.validate(&Cursor(vec![1])).expect_err("too short for a cursor").kind(),
             ErrorKind::Invalid

@@ -5,7 +5,7 @@ use crate::Service;
 use crate::describe::{RESPONSE_BUDGET_BYTES, describe, json_bytes, linked_node};
 use http::{Response, StatusCode};
 use larder_api_common::{Body, Failure, Query, response};
-use larder_core::{Error, ErrorKind, Name, NodeId, Result, stop};
+use larder_core::{Error, ErrorCode, ErrorKind, Name, NodeId, Result, stop};
 use larder_device_proto::{QuotaSpace, WireChange, WireChanges, WireNode, WireSpace, escape_bytes};
 use larder_drive::{Drive, Usage};
 use larder_store::CatalogChange;
@@ -62,6 +62,9 @@ fn space(service: &Service) -> Result<Option<WireSpace>> {
 /// record, are both reported as a gap in the feed, because the device has to start over in either case.
 fn feed_failure(error: Error) -> Failure {
     match error.kind() {
+        ErrorKind::Conflict if error.code() == ErrorCode::ServerRestored => {
+            Failure::from(error).hint("save any newer files, then list the folders again")
+        }
         ErrorKind::Conflict | ErrorKind::Corrupt => {
             let message = "the change feed no longer reaches back to this cursor";
             Failure::new(StatusCode::CONFLICT, ErrorKind::Conflict, message)

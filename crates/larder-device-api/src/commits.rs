@@ -169,11 +169,10 @@ fn apply_entries(
         applied += count;
         rest = remaining;
     }
-    let mut cursor = None;
+    // Read the cursor before calling `wait_durable`. A cursor read afterward could include commits that others
+    // made in the meantime, which may not be durable yet.
+    let cursor = Some(service.encode_cursor(&drive.catalog().latest_cursor()?)?);
     if applied > 0 {
-        // Read the cursor before calling `wait_durable`. A cursor read afterward could include commits that
-        // others made in the meantime, which may not be durable yet.
-        cursor = Some(service.encode_cursor(&drive.catalog().latest_cursor()?)?);
         drive.commits().wait_durable()?;
     }
     let rejected = rejected.map(Rejection::into_wire);

@@ -152,7 +152,8 @@ pub struct WirePushResponse {
     /// The current state of everything that the applied entries, and the rejected entry if there is one,
     /// touch.
     pub changes: Vec<WireChange>,
-    /// A change feed position after the applied entries, or `None` if no entries were applied.
+    /// A change feed position after the applied entries. If none were applied, it only identifies the run of
+    /// the server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }

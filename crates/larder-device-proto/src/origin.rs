@@ -101,7 +101,8 @@ pub struct PushOutcome {
     pub rejected: Option<PushRejection>,
     /// The current state of everything touched by the applied entries and the rejected entry.
     pub changes: Vec<RemoteChange>,
-    /// A change feed position after the applied entries, or `None` if no entries were applied.
+    /// A change feed position after the applied entries. If none were applied, it only identifies the run of
+    /// the server.
     pub cursor: Option<Cursor>,
 }
 

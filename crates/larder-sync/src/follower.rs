@@ -1,11 +1,11 @@
 //! Follows the server's change feed and applies it to the device's mirror. The follower also keeps requesting
 //! the initial range of node ids, if the server denied it when the mirror was opened.
 
+use crate::conflict::recover_lost_files;
 use crate::crawler::NamespaceCrawler;
 use crate::{Mirror, SyncDeps};
 use larder_core::{Error, ErrorKind, NodeId, Result, Timestamp};
-use larder_device_proto::Origin;
-use larder_drive::{Drive, Stoppable, Worker};
+use larder_drive::{Stoppable, Worker};
 use larder_policy::Tick;
 use larder_policy::retry::{MAX_SYNC_DELAY, Retry};
 use larder_store::CatalogChange;
@@ -31,9 +31,7 @@ pub struct FeedFollower {
 }
 
 struct FollowTask {
-    drive: Arc<Drive>,
-    mirror: Arc<Mirror>,
-    origin: Arc<dyn Origin>,
+    deps: SyncDeps,
     crawler: NamespaceCrawler,
     stopped: Mutex<bool>,
     wake: Condvar,
@@ -50,14 +48,11 @@ struct FollowTask {
 impl FeedFollower {
     /// Starts applying the server's changes to the drive.
     pub fn start(deps: SyncDeps) -> Result<Self> {
-        let SyncDeps { drive, mirror, origin, .. } = deps;
-        let random = drive.clone();
-        let crawler = NamespaceCrawler::start(&mirror, move || random.jitter())?;
+        let random = deps.drive.clone();
+        let crawler = NamespaceCrawler::start(&deps.mirror, move || random.jitter())?;
         let disconnects = AtomicU64::new(0);
         let shared = Arc::new(FollowTask {
-            drive,
-            mirror,
-            origin,
+            deps,
             crawler,
             stopped: Mutex::new(false),
             wake: Condvar::new(),
@@ -67,7 +62,7 @@ impl FeedFollower {
             last_id_error: Mutex::default(),
         });
         let worker = Worker::spawn("larder-follow", &shared, FollowTask::run)?;
-        let lacks_ids = shared.mirror.lacks_ids();
+        let lacks_ids = shared.deps.mirror.lacks_ids();
         let id_worker = lacks_ids.then(|| Worker::spawn("larder-ids", &shared, FollowTask::request_ids));
         Ok(Self { shared, worker, id_worker: id_worker.transpose()? })
     }
@@ -113,7 +108,7 @@ impl Stoppable for FollowTask {
     fn stop(&self) {
         *self.stopped.lock() = true;
         self.wake.notify_all();
-        self.origin.shut_down();
+        self.deps.origin.shut_down();
         self.crawler.stop();
     }
 }
@@ -140,7 +135,7 @@ impl FollowTask {
             if is_first_failure {
                 self.disconnects.fetch_add(1, Ordering::Relaxed);
             }
-            if let Some(fetcher) = self.drive.fetcher() {
+            if let Some(fetcher) = self.deps.drive.fetcher() {
                 fetcher.record_unreachable(is_first_failure);
             }
             // Warn once per disconnect, and once more if the server then rejects this device, which means
@@ -160,15 +155,16 @@ impl FollowTask {
     /// device knows may now refer to different rules.
     fn follow(&self, has_rules: bool) -> Result<()> {
         let _span = tracing::debug_span!("follow").entered();
-        catch_up(&self.drive, &self.mirror)?;
-        *self.synced_at.lock() = Some(self.drive.now());
+        catch_up(&self.deps)?;
+        *self.synced_at.lock() = Some(self.deps.drive.now());
         if !has_rules {
             self.refresh_rules()?;
         }
         *self.last_error.lock() = None;
         let rules_version =
-            self.drive.placements().map_or(0, |placements| placements.current().record.version);
-        let outcome = self.origin.wait(&self.mirror.cursor()?, rules_version, NOTIFICATION_TIMEOUT)?;
+            self.deps.drive.placements().map_or(0, |placements| placements.current().record.version);
+        let outcome =
+            self.deps.origin.wait(&self.deps.mirror.cursor()?, rules_version, NOTIFICATION_TIMEOUT)?;
         if outcome.rules_changed {
             self.refresh_rules()?;
         }
@@ -181,10 +177,10 @@ impl FollowTask {
         let mut retry = Retry::new(MAX_SYNC_DELAY);
         loop {
             // A read-only user needs no ids until they get write access.
-            let rejection = self.mirror.require_ids().err();
+            let rejection = self.deps.mirror.require_ids().err();
             *self.last_id_error.lock() = rejection.as_ref().map(Error::to_string);
             let mut stopped = self.stopped.lock();
-            if *stopped || !self.mirror.lacks_ids() {
+            if *stopped || !self.deps.mirror.lacks_ids() {
                 return;
             }
             self.wake.wait_for(&mut stopped, self.retry_delay(&mut retry, rejection.as_ref()));
@@ -194,19 +190,20 @@ impl FollowTask {
     /// Returns the delay before the next attempt, honoring any `Retry-After` in `error`.
     fn retry_delay(&self, retry: &mut Retry, error: Option<&Error>) -> Duration {
         let now = Tick::default();
-        retry.failed(now, error.and_then(Error::retry_after), self.drive.jitter()).since(now)
+        retry.failed(now, error.and_then(Error::retry_after), self.deps.drive.jitter()).since(now)
     }
 
     /// Fetches and applies this device's rules.
     fn refresh_rules(&self) -> Result<()> {
-        let update = self.drive.begin_rules_update();
-        let record = self.origin.rules(None)?;
-        update.apply(&record, self.mirror.local())
+        let update = self.deps.drive.begin_rules_update();
+        let record = self.deps.origin.rules(None)?;
+        update.apply(&record, self.deps.mirror.local())
     }
 }
 
 /// Applies all pending changes from the server. Commits made before an error are kept.
-pub fn catch_up(drive: &Drive, mirror: &Mirror) -> Result<()> {
+pub fn catch_up(deps: &SyncDeps) -> Result<()> {
+    let SyncDeps { drive, mirror, .. } = deps;
     loop {
         match mirror.follow(CHANGES_PER_COMMIT) {
             Ok((_, more)) => {
@@ -216,9 +213,11 @@ pub fn catch_up(drive: &Drive, mirror: &Mirror) -> Result<()> {
                 }
             }
             Err(error) if error.kind() == ErrorKind::Conflict => {
-                tracing::info!(
-                    "the change feed no longer reaches back to the cursor; reconciling everything"
-                );
+                tracing::info!(%error, "reconciling everything");
+                if mirror.was_server_restored()? {
+                    recover_lost_files(deps)?;
+                    mirror.discard_reconcile_progress()?;
+                }
                 let mut unlinked = HashSet::new();
                 let outcome = mirror.reconcile(|changes| track_unlinked(&mut unlinked, changes));
                 report_removed(mirror, &unlinked);
@@ -253,8 +252,7 @@ fn report_removed(mirror: &Mirror, unlinked: &HashSet<NodeId>) {
     if removed > 0 {
         tracing::warn!(
             removed,
-            "removed files or folders that the server no longer has; if it was restored from a backup, \
-             `larder deleted --local` lists them, and `larder restore --local` sends them again"
+            "removed files or folders that the server no longer has; `larder deleted --local` lists them"
         );
     }
 }

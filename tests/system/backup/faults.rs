@@ -249,7 +249,7 @@ fn salvage_film(mut random: Random) -> String {
     let log = replacement.log();
     assert!(log.contains("Restored the drive as of"), "{log}");
     assert!(log.lines().any(|line| line.starts_with("Lost ") && line.contains(" log/")), "{log}");
-    assert!(log.contains("`larder restore --local`"), "{log}");
+    assert!(log.contains("Recovered from DEVICE"), "{log}");
     server.stop();
     log
 }

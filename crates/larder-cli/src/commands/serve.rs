@@ -60,8 +60,8 @@ pub fn serve(context: &CliContext, options: &ServerOptions, mount: Option<MountP
             crate::backup::report_restore(&store, &restored, backup.should_salvage)?;
             if at.is_none() {
                 eprintln!(
-                    "Mounts return to the restored state when they reconnect. On each device, `larder \
-                     deleted --local` then lists newer files, and `larder restore --local` uploads them"
+                    "Mounts return to the restored state when they reconnect. They first upload any newer \
+                     files that they have to a folder named \"Recovered from DEVICE, DATE\""
                 );
             }
         }

@@ -133,17 +133,12 @@ impl RemoteSession {
             fetcher.set_sending_schedule(Box::new(move || limiter.uploads_resume_at()));
         }
         let device = server.device.clone();
-        let label: LabelFn = Box::new(move |at| format!("conflict from {device}, {}", format_day(at)));
+        let label: LabelFn = Arc::new(move |at| format!("conflict from {device}, {}", format_day(at)));
         let device = server.device.clone();
-        let recovery_folder: LabelFn =
-            Box::new(move |at| format!("Recovered from {device}, {}", format_day(at)));
-        let actor = actor::server();
-        let deps = SyncDeps::new(drive.clone(), mirror.clone(), origin, actor);
+        let mut deps = SyncDeps::new(drive.clone(), mirror.clone(), origin, actor::server());
+        deps.recovery_folder = Arc::new(move |at| format!("Recovered from {device}, {}", format_day(at)));
         let follower = FeedFollower::start(deps.clone())?;
-        let pusher = Pusher::start(
-            deps.clone(),
-            ConflictSettings { label, recovery_folder, policy: settings.policy },
-        )?;
+        let pusher = Pusher::start(deps.clone(), ConflictSettings { label, policy: settings.policy })?;
         let pinner = if settings.fetch_pinned { Pinner::start(drive.clone())? } else { None };
         let session = Self {
             device: server.device,

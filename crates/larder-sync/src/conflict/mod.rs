@@ -6,7 +6,8 @@
 //! - `relocate` finds a new location for a node whose intended location is unavailable, `local` picks a name
 //!   for it, and `equivalent` finds an equivalent node on the server. `server_state` holds the state that the
 //!   server returned with the rejection.
-//! - `recover` moves nodes that have no valid location into a recovery folder.
+//! - `recover` moves nodes that have no valid location into a recovery folder, and `restored_server` finds the
+//!   files that belong there because the server has lost them.
 //! - `settle` applies the user's decision to a conflict in which both sides were kept.
 //!
 //! See `docs/design/sync.md`.
@@ -18,9 +19,11 @@ mod recover;
 mod relocate;
 mod rename;
 mod resolve;
+mod restored_server;
 mod server_state;
 mod settle;
 
 pub use larder_policy::conflict::ConflictPolicy;
 pub use resolve::{ResolveOptions, RetryStage};
+pub(crate) use restored_server::recover_lost_files;
 pub use settle::{ConflictPaths, Keep, conflicts_below, resolve_conflict};

@@ -13,8 +13,8 @@ use larder_core::{
 };
 use larder_drive::acl::{self, Acl};
 use larder_drive::conflict::{Conflict, ConflictSubject};
-use larder_store::catalog::{Location, OutboxStep};
-use std::collections::HashMap;
+use larder_store::catalog::{DirEntry, Location, NewNode, Op, OutboxStep};
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::Ordering;
 
 /// Maximum number of ancestor folders to recreate under the recovery folder. If the old path is deeper, the
@@ -71,7 +71,7 @@ impl Mirror {
                     recovery.record_conflict(
                         id,
                         path(&local::last_known_path(self.local(), at.0)?, &at.1),
-                        options,
+                        options.at,
                     );
                 }
                 OutboxStep::Create { at, node } if node.node.is_folder() => {
@@ -79,7 +79,7 @@ impl Mirror {
                     recovery.record_conflict(
                         ours,
                         path(&local::last_known_path(self.local(), at.0)?, &at.1),
-                        options,
+                        options.at,
                     );
                 }
                 OutboxStep::Create { at, node } => {
@@ -126,6 +126,50 @@ impl Mirror {
         let rewrite = self.recover(entry, &ServerState::default(), options)?;
         // `None` means that the entry already writes to the recovery folder.
         Ok(rewrite.unwrap_or_else(|| Rewrite::new(entry, entry.steps.clone())))
+    }
+
+    /// Copies `files`, which are in `folder`, to the same path under `recovery_folder`, and returns the number
+    /// of new copies. A file is skipped if its copy is already among the `unsent` nodes.
+    pub(super) fn recover_copies(
+        &self,
+        folder: NodeId,
+        files: &[&DirEntry],
+        recovery_folder: Name,
+        unsent: &HashSet<NodeId>,
+        now: Timestamp,
+    ) -> Result<usize> {
+        let mut recovery = Recovery::new(recovery_folder);
+        let folder_path = local::last_known_path(self.local(), folder)?;
+        let parent = self.ensure_folder(&folder_path, &mut recovery)?;
+        for DirEntry { name, node } in files {
+            let id = self.allocate_id()?;
+            let mut to = (parent, name.clone());
+            match local::local_entry(self.local(), &to)? {
+                Some(copy) if copy.content == node.content && unsent.contains(&copy.id) => continue,
+                Some(_) => to = local::unused_sibling_name(self.local(), &to, "recovered")?,
+                None => {}
+            }
+            if recovery.used_names.contains_key(&to) {
+                to.1 = name.with_label(&format!("recovered {id}"))?;
+            }
+            recovery.record_conflict(id, path(&folder_path, name), now);
+            recovery.create(local::with_xattrs(self.local(), node.clone())?, to, id);
+        }
+        let mut ops = Vec::new();
+        for step in recovery.steps {
+            if let OutboxStep::Create { at: (parent, name), node } = step {
+                let Node { id, kind, mode, uid, gid, content, mtime, .. } = node.node;
+                let mtime = (kind == NodeKind::File).then_some(mtime);
+                let node = Box::new(NewNode { id, kind, mode, uid, gid, content, mtime, draft: false });
+                ops.push(Op::Create { parent, name, node });
+            }
+        }
+        for conflict in &recovery.conflicts {
+            ops.extend(self.record_conflict_ops(conflict)?);
+        }
+        self.queue_unchecked(ops)?;
+        self.recovered_total.fetch_add(recovery.conflicts.len() as u64, Ordering::Relaxed);
+        Ok(recovery.conflicts.len())
     }
 
     /// Returns the number of files and folders moved to the recovery folder since the mirror was opened.
@@ -187,7 +231,7 @@ impl Mirror {
         if original.node.is_file() {
             recovery.redirected.push(Redirect { from: old_id, to: id, server_content: None });
         }
-        recovery.record_conflict(id, path(&old_folder_path, &at.1), options);
+        recovery.record_conflict(id, path(&old_folder_path, &at.1), options.at);
         recovery.create(original, to, id);
         Ok(())
     }
@@ -254,12 +298,20 @@ impl Mirror {
     }
 
     /// Returns the folder with this path below the recovery folder, and creates missing folders on the way.
+    /// A new folder gets the owner and mode of the folder that it stands for, or else of its parent.
     fn ensure_folder(&self, names: &[Name], recovery: &mut Recovery) -> Result<NodeId> {
         let recovery_folder = recovery.recovery_folder.clone();
         let names = names.strip_prefix(std::slice::from_ref(&recovery_folder)).unwrap_or(names);
         let names = &names[names.len().saturating_sub(MAX_PATH_DEPTH)..];
         let mut parent = NodeId::ROOT;
-        for name in std::iter::once(&recovery_folder).chain(names) {
+        let mut original = self.local().node(NodeId::ROOT)?;
+        for (depth, name) in std::iter::once(&recovery_folder).chain(names).enumerate() {
+            if depth > 0
+                && let Some(node) = local::local_entry(self.local(), &(original.id, name.clone()))?
+                && node.is_folder()
+            {
+                original = node;
+            }
             let mut location = (parent, name.clone());
             if let Some(id) = recovery.used_names.get(&location) {
                 parent = *id;
@@ -274,7 +326,7 @@ impl Mirror {
                 None => {}
             }
             let id = self.allocate_id()?;
-            recovery.create(NodeWithXattrs::new(folder(id), Vec::new()), location, id);
+            recovery.create(NodeWithXattrs::new(folder_like(&original, id), Vec::new()), location, id);
             parent = id;
         }
         Ok(parent)
@@ -320,8 +372,7 @@ impl Recovery {
         self.redirected.iter().any(|redirect| redirect.from == id)
     }
 
-    fn record_conflict(&mut self, ours: NodeId, old_path: String, options: &ResolveOptions<'_>) {
-        let at = options.at;
+    fn record_conflict(&mut self, ours: NodeId, old_path: String, at: Timestamp) {
         let old_path = Some(old_path);
         self.conflicts.push(Conflict {
             theirs: NodeId::ROOT,
@@ -385,6 +436,15 @@ fn placeholder(id: NodeId) -> Node {
     }
 }
 
-fn folder(id: NodeId) -> Node {
-    Node { kind: NodeKind::Folder, mode: 0o755, content: NodeContent::None, ..placeholder(id) }
+/// Returns an empty folder with the owner and mode of `original`, except that the owner can always change it.
+fn folder_like(original: &Node, id: NodeId) -> Node {
+    let Node { uid, gid, mode, .. } = *original;
+    Node {
+        kind: NodeKind::Folder,
+        uid,
+        gid,
+        mode: mode | 0o700,
+        content: NodeContent::None,
+        ..placeholder(id)
+    }
 }

@@ -8,8 +8,9 @@
 //! See `docs/decisions/0403-remember-the-acknowledged-cursor.md`.
 
 use super::catalog::Mirror;
+use super::reconcile_progress::ReconcileProgress;
 use crate::outbox::keys;
-use larder_core::{Cursor, ErrorKind, Result};
+use larder_core::{Cursor, Error, ErrorCode, ErrorKind, Result};
 use larder_store::Op;
 use larder_store::catalog::RawTable;
 
@@ -22,6 +23,11 @@ const SESSION_PREFIX_BYTES: usize = 8;
 pub(super) fn acknowledged_record(cursor: Option<&Cursor>) -> Op {
     let value = cursor.map(|cursor| cursor.0.clone());
     Op::SetRecord { table: RawTable::PushState, key: keys::ACKNOWLEDGED.to_vec(), value }
+}
+
+/// Returns true if the server did not restart between issuing the two cursors.
+pub(super) fn is_same_session(a: &Cursor, b: &Cursor) -> bool {
+    a.0.get(..SESSION_PREFIX_BYTES) == b.0.get(..SESSION_PREFIX_BYTES)
 }
 
 impl Mirror {
@@ -38,10 +44,47 @@ impl Mirror {
     /// # Errors
     /// `Conflict` if the server has lost changes, or any error from the server.
     pub(super) fn check_acknowledged(&self, acknowledged: &Cursor, current: &Cursor) -> Result<()> {
-        if acknowledged.0.get(..SESSION_PREFIX_BYTES) != current.0.get(..SESSION_PREFIX_BYTES) {
+        if !is_same_session(acknowledged, current) {
             self.origin.changes(acknowledged, 1)?;
         }
         Ok(())
+    }
+
+    /// Checks that the server's state can be stored without reverting cached files that the server has lost.
+    ///
+    /// # Errors
+    /// `Unavailable` if the server was restored and [`crate::catch_up`] has not recovered those files yet, or
+    /// the errors of [`Mirror::was_server_restored`].
+    pub(super) fn check_recovered(&self) -> Result<()> {
+        if self.was_server_restored()? {
+            return Err(Error::unavailable(
+                "the server was restored from a backup, so newer files are saved first",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Asks the server whether it has lost changes that this mirror contains. A restore does not count once
+    /// the mirror has started to reconcile with the restored state.
+    ///
+    /// # Errors
+    /// Any error from the index, or from the server unless it merely rejects a cursor.
+    pub(crate) fn was_server_restored(&self) -> Result<bool> {
+        let progress = ReconcileProgress::load(self.local())?.unwrap_or_default();
+        let followed = match progress.cursor {
+            Some(cursor) => Cursor(cursor),
+            None => self.cursor()?,
+        };
+        let acknowledged = self.acknowledged_cursor()?;
+        let acknowledged = acknowledged.filter(|cursor| progress.acknowledged.as_ref() != Some(&cursor.0));
+        for cursor in [followed].into_iter().chain(acknowledged) {
+            match self.origin.changes(&cursor, 1) {
+                Err(error) if error.code() == ErrorCode::ServerRestored => return Ok(true),
+                Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Invalid) => {}
+                response => drop(response?),
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the operation that records `cursor`, the position after changes that the server has just

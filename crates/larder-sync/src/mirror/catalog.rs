@@ -21,7 +21,7 @@ use larder_store::kv_catalog::{Transactional, Txn};
 use larder_store::locks::LockTable;
 use larder_store::{Durability, Op};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -249,22 +249,29 @@ impl Mirror {
         };
         let page = self.origin.entries(folder, after, PAGE_SIZE)?;
         let coverage = page.next.map_or(KnownEntries::All, KnownEntries::UpTo);
-        let mut gone: BTreeSet<Name> = BTreeSet::new();
+        let mut gone: BTreeMap<Name, NodeId> = BTreeMap::new();
         let mut last_listed = after.cloned();
         loop {
             let local_page = self.local().list(folder, last_listed.as_ref(), PAGE_SIZE)?;
             last_listed = local_page.last().map(|entry| entry.name.clone());
-            gone.extend(local_page.into_iter().map(|entry| entry.name).filter(|name| coverage.covers(name)));
+            let covered = local_page.into_iter().filter(|entry| coverage.covers(&entry.name));
+            gone.extend(covered.map(|entry| (entry.name, entry.node.id)));
             if !last_listed.as_ref().is_some_and(|last| coverage.covers(last)) {
                 break;
             }
         }
         let mut remote_changes = Vec::with_capacity(page.entries.len());
+        let mut replaces_files = false;
         for (name, node) in page.entries {
-            gone.remove(&name);
+            let stored = existing(self.local().node(node.node.id))?;
+            replaces_files |= stored.is_some_and(|stored| stored.content != node.node.content);
+            replaces_files |= gone.remove(&name).is_some_and(|stored_id| stored_id != node.node.id);
             remote_changes.push(RemoteChange::Name { parent: folder, name, node: Some(Box::new(node)) });
         }
-        remote_changes.extend(gone.into_iter().map(|name| RemoteChange::Name {
+        if replaces_files || !gone.is_empty() {
+            self.check_recovered()?;
+        }
+        remote_changes.extend(gone.into_keys().map(|name| RemoteChange::Name {
             parent: folder,
             name,
             node: None,

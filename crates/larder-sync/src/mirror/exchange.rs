@@ -1,7 +1,7 @@
 //! A mirror's communication with its server: following the change feed, allocating node ids, and pushing the
 //! outbox.
 
-use super::acknowledged::acknowledged_record;
+use super::acknowledged::{acknowledged_record, is_same_session};
 use super::catalog::Mirror;
 use super::ids::{IdAllocator, UsedBlocks, ids_exhausted_error, no_ids_yet_error};
 use super::sent_times::SentTimes;
@@ -218,6 +218,20 @@ impl Mirror {
         Ok(())
     }
 
+    /// Applies and queues changes that the mirror makes by itself. Unlike a user's changes, they are not
+    /// subject to the quota, locks or selective sync rules.
+    pub(crate) fn queue_unchecked(&self, ops: Vec<Op>) -> Result<()> {
+        let store_guard = self.store_lock.lock();
+        self.store_server_state(ServerUpdate { changes: Vec::new(), records: Vec::new() }, None, |txn| {
+            ops.into_iter().try_for_each(|op| outbox::apply_local(txn, op))
+        })?;
+        drop(store_guard);
+        if let Some(notify) = self.on_queued.get() {
+            notify();
+        }
+        Ok(())
+    }
+
     /// Returns the state of the outbox.
     pub fn queue_state(&self) -> Result<QueueState> {
         self.store.queue_state()
@@ -265,7 +279,15 @@ impl Mirror {
             None => self.origin.push(&sent),
         };
         let PushOutcome { applied, rejected, changes: remote_changes, cursor } = pushed?;
-        let acknowledged = cursor.map(|cursor| self.acknowledge(&cursor)).transpose()?.flatten();
+        let mut acknowledged = None;
+        if let Some(cursor) = cursor {
+            if !is_same_session(&self.cursor()?, &cursor) {
+                self.check_recovered()?;
+            }
+            if applied > 0 {
+                acknowledged = self.acknowledge(&cursor)?;
+            }
+        }
         let _store_guard = self.store_lock.lock();
         let update = ServerUpdate { changes: remote_changes.clone(), records: Vec::from_iter(acknowledged) };
         self.store_server_state(update, None, |txn| {

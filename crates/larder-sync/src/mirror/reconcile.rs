@@ -15,7 +15,7 @@ use super::update::{ServerUpdate, cursor_record};
 use crate::outbox::{KnownEntries, ReconcileMarker, finish_reconcile, keys, mark_stale};
 use larder_core::{Cursor, ErrorKind, Name, NodeId, Result};
 use larder_device_proto::RemoteChange;
-use larder_store::catalog::{CatalogChange, Op, RawTable, records};
+use larder_store::catalog::{CatalogChange, Durability, Op, RawTable, records};
 use std::collections::VecDeque;
 
 impl Mirror {
@@ -44,6 +44,8 @@ impl Mirror {
                     }
                 }
             };
+        // From here on, a restore is detected by the new cursor.
+        self.store_progress(Some(&progress))?;
         loop {
             let (changes, is_complete) = self.reconcile_page(&mut progress, &mut pending)?;
             on_commit(&changes);
@@ -59,6 +61,18 @@ impl Mirror {
         {
             notify();
         }
+        Ok(())
+    }
+
+    /// Makes the next reconciliation start from the beginning.
+    pub(crate) fn discard_reconcile_progress(&self) -> Result<()> {
+        let _guard = self.reconcile_queue.lock();
+        self.store_progress(None)
+    }
+
+    fn store_progress(&self, progress: Option<&ReconcileProgress>) -> Result<()> {
+        let record = ReconcileProgress::record(progress);
+        self.store.edit((self.now)(), Durability::Process, |txn| txn.apply(record))?;
         Ok(())
     }
 

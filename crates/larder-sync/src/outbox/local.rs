@@ -17,7 +17,7 @@ use larder_store::kv_catalog::Txn;
 type Xattrs = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// Applies a local change and queues it.
-pub(super) fn apply(txn: &mut Txn<'_>, op: Op) -> Result<()> {
+pub(crate) fn apply(txn: &mut Txn<'_>, op: Op) -> Result<()> {
     link_counts::raise_link_count_before(txn, &op)?;
     let Some(steps) = steps_for(txn, &op)? else {
         return match op {

@@ -28,7 +28,7 @@ mod times;
 
 pub(crate) use dirty::mark_stale;
 pub(crate) use known_entries::KnownEntries;
-pub(crate) use local::start_session;
+pub(crate) use local::{apply as apply_local, start_session};
 pub use queue::QueueState;
 pub(crate) use queue::{ReconcileMarker, acknowledge, finish_reconcile};
 pub(crate) use rewrite::record_sent;

@@ -43,7 +43,7 @@ const UNSAVED_RETRY_DELAY: Duration = Duration::from_secs(1);
 const UNSAVED_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Formats a label for a given time, such as "conflict from laptop, 2026-11-21".
-pub type LabelFn = Box<dyn Fn(Timestamp) -> String + Send + Sync>;
+pub type LabelFn = Arc<dyn Fn(Timestamp) -> String + Send + Sync>;
 
 /// The state of the outbox and of its upload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -75,8 +75,6 @@ pub struct Pusher {
 pub struct ConflictSettings {
     /// The label added to the name of a conflict copy.
     pub label: LabelFn,
-    /// The name of the top-level recovery folder, such as "Recovered from laptop, 2026-11-21".
-    pub recovery_folder: LabelFn,
     /// The policy that chooses a file's content if both sides changed it.
     pub policy: ConflictPolicy,
 }

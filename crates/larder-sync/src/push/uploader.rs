@@ -98,8 +98,8 @@ pub struct Uploader {
 impl Uploader {
     /// Creates an uploader whose clock starts at `started_at`.
     pub fn new(deps: SyncDeps, settings: ConflictSettings, started_at: Instant) -> Self {
-        let SyncDeps { drive, mirror, origin, .. } = deps;
-        let ConflictSettings { label, recovery_folder, policy } = settings;
+        let SyncDeps { drive, mirror, origin, recovery_folder, .. } = deps;
+        let ConflictSettings { label, policy } = settings;
         Self {
             chunk_upload: Arc::new(ChunkUploader::new(drive, origin)),
             mirror,

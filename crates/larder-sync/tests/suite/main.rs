@@ -9,6 +9,7 @@ mod mirror;
 mod order;
 mod pinning;
 mod publishing;
+mod restored_server;
 mod salvage;
 mod served_chunks;
 mod server_state;

@@ -118,9 +118,8 @@ impl Device {
 
     /// Returns an uploader for the device's changes that starts at `now`.
     pub fn uploader(&self, now: Instant) -> Uploader {
-        let label = Box::new(|_| "conflict".into());
-        let recovery_folder = Box::new(|_| "Recovered".into());
-        let conflicts = ConflictSettings { label, recovery_folder, policy: ConflictPolicy::KeepBoth };
+        let label = Arc::new(|_| "conflict".into());
+        let conflicts = ConflictSettings { label, policy: ConflictPolicy::KeepBoth };
         Uploader::new(self.deps.clone(), conflicts, now)
     }
 

@@ -4,8 +4,8 @@ mod entries;
 
 use crate::ServedChunks;
 use larder_core::{
-    ChunkId, Error, ErrorKind, Location, Name, NodeContent, NodeId, NodeKind, NodeWithXattrs, Result,
-    Timestamp,
+    ChunkId, Error, ErrorCode, ErrorKind, Location, Name, NodeContent, NodeId, NodeKind, NodeWithXattrs,
+    Result, Timestamp,
 };
 use larder_device_proto::{
     FeedPage, FileChunk, FolderPage, HostedFile, MAX_FETCH_CHUNKS, Origin, PushOutcome, PushRejection,
@@ -63,6 +63,8 @@ pub struct Server {
     pub is_unreachable: AtomicBool,
     /// The feed rejects this cursor as too old.
     pub expired_cursor: Mutex<Option<Cursor>>,
+    /// The feed rejects this cursor as a server that was restored from an older backup does.
+    pub lost_cursor: Mutex<Option<Cursor>>,
     ranges: AtomicU32,
     /// Every node that a device ever created.
     pub created: Mutex<Vec<NodeId>>,
@@ -102,6 +104,7 @@ impl Server {
             fault: Mutex::default(),
             is_unreachable: AtomicBool::new(false),
             expired_cursor: Mutex::default(),
+            lost_cursor: Mutex::default(),
             ranges: AtomicU32::new(0),
             created: Mutex::default(),
             chunks: ServedChunks::default(),
@@ -318,6 +321,11 @@ impl Origin for Server {
         if self.expired_cursor.lock().as_ref() == Some(after) {
             return Err(Error::conflict("the cursor is older than the feed"));
         }
+        if self.lost_cursor.lock().as_ref() == Some(after) {
+            return Err(
+                Error::conflict("the cursor is newer than the backup").with_code(ErrorCode::ServerRestored)
+            );
+        }
         let (changes, cursor) = self.catalog.changes(after, limit)?;
         let more = changes.len() == limit;
         let mut names = BTreeSet::new();
@@ -382,7 +390,10 @@ impl Origin for Server {
         let mut changes = self.current_state(names, nodes.clone())?;
         // Unlike the change feed, the response also reports nodes whose ancestor folder was deleted.
         changes.extend(nodes.into_iter().filter(|id| !self.is_alive(*id)).map(RemoteChange::Gone));
-        Ok(PushOutcome { applied, rejected: rejected.map(PushRejection::Failed), changes, cursor: None })
+        // These cursors do not identify a run of the server, so a device takes each new one for a restart.
+        let cursor =
+            if self.lost_cursor.lock().is_some() { Some(self.catalog.latest_cursor()?) } else { None };
+        Ok(PushOutcome { applied, rejected: rejected.map(PushRejection::Failed), changes, cursor })
     }
 
     fn push_hosted(&self, entries: &[OutboxEntry], sources: &[NodeId]) -> Result<PushOutcome> {

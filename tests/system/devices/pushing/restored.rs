@@ -42,6 +42,16 @@ fn stop_device_and_back_up_server(world: &mut World, device: &mut Device) -> Pat
     backup
 }
 
+/// Waits until the device shows a recovery folder and the names `others`. Returns the folder's name.
+fn wait_for_recovery(device: &Device, others: &[&str]) -> String {
+    let is_done = || match device.names().split_first() {
+        Some((first, rest)) => first.starts_with("Recovered from ") && rest == others,
+        None => false,
+    };
+    assert!(within(SYNC_TIMEOUT, is_done), "{:?}\n{}", device.names(), device.env.log());
+    device.names().remove(0)
+}
+
 #[test]
 fn device_follows_a_restored_server() {
     let Some(mut world) = World::new() else { return };
@@ -72,12 +82,7 @@ fn device_follows_a_restored_server() {
         put(&world, "new", format!("new {round}").as_bytes());
     }
     world.reconnect();
-    assert!(
-        within(SYNC_TIMEOUT, || device.names() == ["changes", "goes", "new"]),
-        "{:?}\n{}",
-        device.names(),
-        device.env.log()
-    );
+    let recovered = wait_for_recovery(&device, &["changes", "goes", "new"]);
     assert!(within(SYNC_TIMEOUT, || device.read("changes") == b"first" && device.read("new") == b"new 39"));
     assert_eq!(device.read("goes"), b"comes back");
     device.write("changes", b"on the device");
@@ -87,7 +92,8 @@ fn device_follows_a_restored_server() {
         (world.get("changes"), world.get("made")),
         (b"on the device".to_vec(), b"on the device".to_vec())
     );
-    assert_eq!(device.names(), ["changes", "goes", "made", "new"]);
+    assert_eq!(device.names(), [&recovered, "changes", "goes", "made", "new"]);
+    assert_eq!(world.get(&format!("{recovered}/changes").replace(' ', "%20")), b"lost 19");
     world.shut_down(vec![device]);
 }
 
@@ -121,9 +127,11 @@ fn device_keeps_pushed_files_that_a_restored_server_lost() {
     // The device has not read the feed yet.
     assert_free_is_rejected();
     world.proxy.drop_requests_to(None);
-    assert!(within(SYNC_TIMEOUT, || device.names() == ["before"]), "{:?}", device.names());
+    let recovered = wait_for_recovery(&device, &["before"]);
     let is_reported = || device.env.log().contains("`larder deleted --local` lists them");
     assert!(within(SYNC_TIMEOUT, is_reported), "{}", device.env.log());
+    device.push();
+    assert_eq!(world.get(&format!("{recovered}/new").replace(' ', "%20")), b"only here");
     device.env.run(&["restore", &path_string(device.path("new"))], 60).ok();
     device.push();
     assert_eq!(world.get("new"), b"only here");

@@ -30,7 +30,7 @@ pub struct Device {
     pub faults: Faults,
     /// A user of the mount.
     pub actor: Actor,
-    drive: Arc<Drive>,
+    deps: SyncDeps,
     clock: Clock,
     uploader: Mutex<(Uploader, Instant)>,
 }
@@ -62,18 +62,17 @@ impl Device {
         let deps =
             DriveDeps { chunks: chunks.clone(), catalog: mirror.clone(), clock: clock.clone(), random };
         let drive = Drive::open(deps, DriveSettings::default()).expect("drive opens");
-        let label = Box::new(|_| "conflict".into());
-        let recovery_folder = Box::new(|_| "Recovered".into());
-        let conflicts = ConflictSettings { label, recovery_folder, policy: ConflictPolicy::KeepBoth };
+        let label = Arc::new(|_| "conflict".into());
+        let conflicts = ConflictSettings { label, policy: ConflictPolicy::KeepBoth };
         let started = Instant::now();
         let actor = Actor::new(Frontend::Api, 0, 0, "larder");
         let deps = SyncDeps::new(drive.clone(), mirror.clone(), origin, actor);
-        let uploader = Uploader::new(deps, conflicts, started);
+        let uploader = Uploader::new(deps.clone(), conflicts, started);
         let mount = drive.mount();
         let actor = Actor::new(Frontend::Mount, 0, 0, "");
         let uploader = Mutex::new((uploader, started));
         mount.list(ROOT, None, 9).expect("root folder is readable");
-        Arc::new(Self { server, mount, chunks, mirror, faults, actor, drive, clock, uploader })
+        Arc::new(Self { server, mount, chunks, mirror, faults, actor, deps, clock, uploader })
     }
 
     /// Creates and publishes a file with this content, and keeps it open.
@@ -87,13 +86,13 @@ impl Device {
 
     /// Returns true if other frontends cannot modify the file.
     pub fn is_busy(&self, id: NodeId) -> bool {
-        self.drive.files_in_use().is_busy(id)
+        self.deps.drive.files_in_use().is_busy(id)
     }
 
     /// Creates a mount that hides the paths that `rules` exclude.
     pub fn mount_with(&self, rules: &str) -> Mount {
         let record = RulesRecord { text: rules.to_owned(), ..RulesRecord::default() };
-        self.drive.filtered_by(Arc::new(Placements::fixed(record))).mount()
+        self.deps.drive.filtered_by(Arc::new(Placements::fixed(record))).mount()
     }
 
     /// Writes at the start of a file.
@@ -182,13 +181,13 @@ impl Device {
 
     /// Applies all changes from the server.
     pub fn pull(&self) {
-        catch_up(&self.drive, &self.mirror).expect("changes were applied");
+        catch_up(&self.deps).expect("changes were applied");
     }
 
     /// Purges all history up to now, as happens when the disk is full. A file that is opened after a version
     /// was replaced does not protect that version.
     pub fn purge(&self) {
-        self.drive.retention().purge_history_older_than(0).expect("the history is purged");
+        self.deps.drive.retention().purge_history_older_than(0).expect("the history is purged");
     }
 
     /// Advances the clock by a second.

@@ -35,7 +35,7 @@ pub struct Device {
     pub user: User,
     /// The device's clock.
     pub clock: Clock,
-    drive: Arc<Drive>,
+    deps: SyncDeps,
     uploader: Uploader,
     disk: Disk,
     chunks: Arc<MemoryChunks>,
@@ -79,15 +79,14 @@ impl Device {
             Arc::new(Faulty::new(SharedLog { chunks: chunks.clone(), disk: disk.clone() }, faults.clone()));
         let deps = DriveDeps { chunks: faulty, catalog: mirror.clone(), clock: clock.clone(), random };
         let drive = Drive::open(deps, DriveSettings::default()).expect("drive opens");
-        let label = Box::new(|_| "conflict".into());
-        let recovery_folder = Box::new(|_| "Recovered".into());
-        let conflicts = ConflictSettings { label, recovery_folder, policy };
+        let label = Arc::new(|_| "conflict".into());
+        let conflicts = ConflictSettings { label, policy };
         let actor = Actor::new(Frontend::Api, 0, 0, "larder");
         let deps = SyncDeps::new(drive.clone(), mirror.clone(), origin, actor);
-        let uploader = Uploader::new(deps, conflicts, started);
+        let uploader = Uploader::new(deps.clone(), conflicts, started);
         let wakes_at = Duration::ZERO;
         let user = User::new(link.clone(), mirror.clone(), drive.clone(), faults.clone());
-        Self { link, mirror, user, clock, drive, uploader, disk, chunks, faults, policy, started, wakes_at }
+        Self { link, mirror, user, clock, deps, uploader, disk, chunks, faults, policy, started, wakes_at }
     }
 
     /// Kills the device, or cuts its power if `power_cut` is true, and restarts it.
@@ -137,7 +136,7 @@ impl Device {
 
     /// Purges the device's history, as happens when its disk or cache is full.
     pub fn purge(&self) -> Result<()> {
-        self.drive.retention().purge_history_older_than(0).map(drop)
+        self.deps.drive.retention().purge_history_older_than(0).map(drop)
     }
 
     /// Clears the faults of the device's stores.
@@ -171,19 +170,19 @@ impl Device {
             return Ok(None);
         }
         let ids: Vec<ChunkId> = manifest_root.extents.iter().map(|extent| extent.id).collect();
-        let missing = self.drive.chunks().missing(&ids)?;
-        let lease = self.drive.chunks().lease();
+        let missing = self.deps.drive.chunks().missing(&ids)?;
+        let lease = self.deps.drive.chunks().lease();
         self.link.chunks(node.id, &missing, &Cancel::default(), &mut |index, body| {
             let body = body.ok_or_else(|| Error::unavailable("the server lacks a chunk"))?;
             if ChunkId::from_body(&body) != missing[index] {
                 return Err(Error::unavailable("wrong bytes"));
             }
-            self.drive.chunks().put(&lease, &missing[index], &body).map(drop)
+            self.deps.drive.chunks().put(&lease, &missing[index], &body).map(drop)
         })?;
-        let bytes = self.drive.reader(node)?.read(0, usize::MAX)?;
+        let bytes = self.deps.drive.reader(node)?.read(0, usize::MAX)?;
         let mut content = bytes.to_vec();
         while (content.len() as u64) < manifest_root.size_bytes {
-            content.extend_from_slice(&self.drive.reader(node)?.read(content.len() as u64, usize::MAX)?);
+            content.extend_from_slice(&self.deps.drive.reader(node)?.read(content.len() as u64, usize::MAX)?);
         }
         Ok(Some(content_number(&content).expect("content was written by a user")))
     }
@@ -211,7 +210,7 @@ impl Device {
 
     /// Applies new changes from the server.
     pub fn follow(&self) -> Result<()> {
-        catch_up(&self.drive, &self.mirror)
+        catch_up(&self.deps)
     }
 
     /// Returns the numbers of the current and former contents of `nodes` for which the device has every
