@@ -71,7 +71,7 @@ use commands::stop::StopArgs;
 use commands::store::{GcArgs, RebuildArgs, ScrubArgs, StatsArgs};
 use commands::sync::SyncArgs;
 use commands::unlock::UnlockArgs;
-use commands::up::UpArgs;
+use commands::up::{UpArgs, check_service_options};
 use commands::why::WhyArgs;
 use context::CliContext;
 use larder_core::{Error, Result};
@@ -185,16 +185,18 @@ pub fn main() -> ExitCode {
 
 /// Parses and runs the command line, and returns the exit code.
 fn run() -> ExitCode {
-    let matches = help::apply_layout(Cli::command()).try_get_matches();
-    let Cli { common, command } = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
-        Ok(cli) => cli,
-        Err(error) => return report_parse_outcome(&with_share_tip(error)),
-    };
+    let mut definition = help::apply_layout(Cli::command());
+    let matches = definition.try_get_matches_from_mut(std::env::args_os());
+    let (Cli { common, command }, matches) =
+        match matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches))) {
+            Ok(parsed) => parsed,
+            Err(error) => return report_parse_outcome(&with_share_tip(error)),
+        };
     let as_json = common.json;
     let context = match &command {
         // These commands must work even if the configuration file is invalid.
         Command::Admin(admin) if admin.ignores_config() => Ok(CliContext::default()),
-        _ => CliContext::load(common),
+        _ => check_service_options(&definition, &matches).and_then(|()| CliContext::load(common)),
     };
     match context.and_then(|context| command.run(&context).map_err(|error| context.explain(error))) {
         Ok(code) => code,

@@ -111,6 +111,22 @@ fn adoption_saves_the_notify_setting_where_only_root_can_read_it() {
 }
 
 #[test]
+fn options_that_the_service_would_not_get_are_rejected() {
+    run_script(
+        r#"
+        fake_drive home/.local/share/larder
+        for option in encryption-key backup-key restore-from cluster history-days; do
+            refused larder up --service --$option 1 2> refused
+            grep "set .$option. in /etc/larder/larder.toml" refused
+        done
+        refused larder --encryption-key key up --service
+        refused env LARDER_ENCRYPTION_KEY=key larder up --service
+        [ ! -e asked ]
+        "#,
+    );
+}
+
+#[test]
 fn drive_replaced_by_a_symlink_is_not_adopted() {
     run_script(
         r#"
@@ -139,6 +155,12 @@ fn drive_on_another_disk_stays_there() {
         larder up --service --data $disk/larder
         [ "$(readlink /var/lib/larder) $(stat -c %U $disk/larder/segments)" = "$disk/larder larder" ]
         grep "RequiresMountsFor=.$disk.$" /etc/systemd/system/larder.service.d/data-disk.conf
+
+        # Changing a setting later must not bring in a forgotten trial drive.
+        fake_drive home/.local/share/larder
+        larder up --service --listen 0.0.0.0
+        [ "$(readlink /var/lib/larder)" = $disk/larder ]
+        rm -r home/.local/share/larder
 
         umount $disk
         for command in status "admin stats" "up --service" "up --no-mount --daemon --listen 127.0.0.1:0"; do
@@ -246,6 +268,9 @@ fn drive_of_the_service_is_replaced_only_if_it_is_unused() {
         refused adopt_after "project add taxes" "project remove taxes"
         grep "already has a drive" output
 
+        # A key for the incoming drive does not hide that the old drive is unused.
+        printf '%064d' 1 | install -D -o larder -m 400 /dev/stdin /etc/larder/key
+        echo 'encryption-key = "/etc/larder/key"' > /etc/larder/larder.toml
         adopt_after
         grep "moved .* to /var/lib/larder.unused" output
         "#,

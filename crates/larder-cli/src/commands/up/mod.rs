@@ -3,6 +3,8 @@
 
 mod service;
 
+pub use service::check_service_options;
+
 use super::serve::serve;
 use crate::context::CliContext;
 use crate::target::absolute;
@@ -21,8 +23,8 @@ pub struct UpArgs {
     /// Mount point [default: ~/Larder]
     dir: Option<PathBuf>,
     /// Hand the drive over to the system service, so that it starts at boot. Requires sudo. A drive on the
-    /// system disk moves to /var/lib/larder, and a drive on another disk stays there. Only --listen,
-    /// --backup, --show and --notify are saved for the service
+    /// system disk moves to /var/lib/larder, and a drive on another disk stays there. Saves --listen,
+    /// --backup, --show and --notify; other settings belong in /etc/larder/larder.toml
     #[arg(long, conflicts_with = "dir")]
     service: bool,
     /// Serve the drive without mounting it
@@ -38,15 +40,6 @@ impl UpArgs {
     /// Serves the drive, and mounts it.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         if self.service {
-            if self.server.cluster.is_some() {
-                let hint = "set `cluster` in /etc/larder/larder.toml instead";
-                return Err(Error::invalid("--service cannot be used with --cluster").with_hint(hint));
-            }
-            if self.server.backup.restore_from.is_some() {
-                let hint =
-                    "set `restore-from`, `backup-key` and `take-over` in /etc/larder/larder.toml instead";
-                return Err(Error::invalid("--service cannot be used with --restore-from").with_hint(hint));
-            }
             return service::hand_over(context, &self.server).map(|()| ExitCode::SUCCESS);
         }
         if self.no_mount {

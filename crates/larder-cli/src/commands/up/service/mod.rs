@@ -11,6 +11,8 @@ use crate::commands::stop::terminate;
 use crate::context::CliContext;
 use crate::systemd::{SERVICE, Unit};
 use crate::target::absolute;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Command};
 use larder_core::{Error, Result};
 use larder_daemon::actor::home_directory;
 use larder_daemon::config::SYSTEM_CONFIG_FILE;
@@ -20,6 +22,41 @@ use larder_daemon::control::client;
 use placement::Placement;
 use serde_json::json;
 use std::path::{Path, PathBuf};
+
+/// The options that have an effect together with `--service`.
+const SUPPORTED_OPTIONS: [&str; 12] = [
+    "service", "listen", "backup", "show", "notify", "data", "no-mount", "daemon", "config", "log", "json",
+    "verbose",
+];
+
+/// Rejects an `up --service` whose options the service would not get, such as `--encryption-key`. `matches`
+/// is the command line that `larder` has parsed.
+///
+/// # Errors
+/// `Invalid`, naming the first such option.
+pub fn check_service_options(larder: &Command, matches: &ArgMatches) -> Result<()> {
+    let (Some(up), Some(matches)) = (larder.find_subcommand("up"), matches.subcommand_matches("up")) else {
+        return Ok(());
+    };
+    if !matches.get_flag("service") {
+        return Ok(());
+    }
+    for option in up.get_arguments() {
+        let Some(name) = option.get_long().filter(|name| !SUPPORTED_OPTIONS.contains(name)) else { continue };
+        if matches
+            .value_source(option.get_id().as_str())
+            .is_some_and(|source| source != ValueSource::DefaultValue)
+        {
+            let mut error = Error::invalid(format!("--service cannot be used with --{name}"));
+            // Only settings have an environment variable.
+            if option.get_env().is_some() {
+                error = error.with_hint(format!("set `{name}` in {SYSTEM_CONFIG_FILE} instead"));
+            }
+            return Err(error);
+        }
+    }
+    Ok(())
+}
 
 /// Gives a drive to the service, saves `options` for it, then starts the service and enables it at boot. If
 /// the service already has that drive, only the options change.
@@ -80,17 +117,18 @@ fn service_url(context: &CliContext) -> Option<String> {
     client::status(&store).ok()??.local_url
 }
 
-/// Returns the data directory of the user who runs sudo, or the service's if only that has a drive.
+/// Returns the data directory of the user who runs sudo. Returns the service's directory instead if only the
+/// service has a drive, or if its drive has already been put on another disk.
 #[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
 fn default_drive() -> Result<PathBuf> {
     let user = std::env::var("SUDO_USER").unwrap_or_else(|_| "root".to_owned());
     let home = home_directory(&user)
         .ok_or_else(|| Error::not_found(format!("user {user} has no home directory")))?;
     let own = home.join(".local/share/larder");
-    if contains_drive(&own) {
+    let service_data = Path::new(SERVICE_DATA);
+    if contains_drive(&own) && !service_data.is_symlink() {
         return Ok(own);
     }
-    let service_data = Path::new(SERVICE_DATA);
     check_service_disk(service_data)?;
     Ok(if contains_drive(service_data) { service_data.to_owned() } else { own })
 }

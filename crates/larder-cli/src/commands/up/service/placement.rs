@@ -238,7 +238,11 @@ fn query_service(command: &[&str]) -> Result<Value> {
     arguments.extend_from_slice(command);
     arguments.extend(["--json", "--data", SERVICE_DATA]);
     // Run as the service's user, because root refuses to open another user's drive.
-    let output = run_as_service(&arguments)?;
+    let output = run_as_service(&arguments).or_else(|error| {
+        // The configuration may already name the encryption key of the incoming drive.
+        arguments.extend(["--config", "/dev/null"]);
+        run_as_service(&arguments).map_err(|_| error)
+    })?;
     serde_json::from_slice(&output).map_err(|e| Error::internal(command.join(" ")).with_source(e))
 }
 
