@@ -69,6 +69,10 @@ fn files_are_served_without_being_stored_or_changed() {
 
     assert!(get(&server, "/dav/photos/video") == video);
     assert_eq!(status(&server, "GET", "/dav/photos/dot.gif?thumb=256"), 200);
+    let created = env.json(&["share", "create", "photos/2019"], TIMEOUT_S);
+    let (_, secret) = created["link"].as_str().and_then(|url| url.split_once("/s/")).expect("it is a link");
+    let shared = format!("/s/{}/notes", secret.trim_end_matches('/'));
+    assert_eq!(Client::anonymous(server.address()).ok("GET", &shared, &[], b"").body, b"to do");
     let mut names = |path: &str| -> Vec<Value> {
         let page = client.ok("GET", path, &[], b"").json();
         page["items"].as_array().expect("there is a list").iter().map(|item| item["name"].clone()).collect()
