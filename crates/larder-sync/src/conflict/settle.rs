@@ -49,6 +49,8 @@ pub fn conflicts_below(drive: &Drive, path: &DrivePath) -> Result<Vec<ConflictPa
     let conflicts = recorded_conflicts(drive.catalog())?
         .into_iter()
         .filter_map(|conflict| ConflictPaths::find(drive, conflict));
+    // A recovered file that is back at its old path needs no more attention.
+    let conflicts = conflicts.filter(|paths| paths.conflict.old != Some(paths.ours.to_string()));
     Ok(conflicts.filter(|paths| is_below(&paths.theirs) || is_below(&paths.ours)).collect())
 }
 

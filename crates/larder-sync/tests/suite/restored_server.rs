@@ -1,10 +1,11 @@
 //! Tests that a device keeps the cached files that its server lost in a restore from a backup.
 
 use crate::salvage::Device;
-use larder_core::{ChunkId, Error, Manifest, ManifestRoot, Name, NodeId, NodeKind, Timestamp};
+use larder_core::{ChunkId, DrivePath, Error, Manifest, ManifestRoot, Name, NodeId, NodeKind, Timestamp};
 use larder_store::catalog::{Attrs, CatalogFeed, PAGE_SIZE, Replace, entries};
 use larder_store::memory::MemoryChunks;
 use larder_store::{Catalog, ChunkStore, Durability, Op};
+use larder_sync::conflict::conflicts_below;
 use larder_sync::{StepOutcome, catch_up};
 use larder_testkit::{Request, Server};
 use std::collections::BTreeMap;
@@ -272,6 +273,27 @@ fn recovered_folders_keep_their_owner_and_mode() {
     let copy = lookup(top.id, "private");
     assert_eq!([(top.uid, top.mode), (copy.uid, copy.mode)], [(1000, 0o775), (1001, 0o700)]);
     assert_eq!(lookup(copy.id, "file").mtime, Timestamp(7));
+}
+
+#[test]
+fn a_recovered_file_is_listed_until_it_is_moved_back() {
+    let world = World::new();
+    world.store("", "new");
+    world.create(ROOT, "file", "new");
+    world.begin_restore();
+    world.server.remove(ROOT, "file");
+    let deps = &world.device.deps;
+    catch_up(deps).expect("the device catches up");
+    let listed =
+        || conflicts_below(&deps.drive, &DrivePath::from(Vec::new())).expect("the records are readable");
+    assert_eq!(listed().len(), 1);
+    let folder = deps.mirror.lookup(ROOT, &name("Recovered")).expect("the folder exists").id;
+    world.device.commit(Op::Rename {
+        from: (folder, name("file")),
+        to: (ROOT, name("file")),
+        replace: Replace::Posix,
+    });
+    assert!(listed().is_empty());
 }
 
 #[test]
