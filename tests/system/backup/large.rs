@@ -73,7 +73,9 @@ fn drive_ten_times_larger_than_its_disk_works() {
     let quota = client.ok("PROPFIND", "/dav/home/", &[("Depth", "0")], request).text();
     let mut numbers = quota.split(['<', '>']).filter_map(|text| text.parse::<u64>().ok());
     assert!(numbers.any(|bytes| bytes > 1 << 39), "{quota}");
-    assert!(!warnings(&mut client).contains(&json!("low_space")));
+    // If the uploads were faster than the backup, the disk is full until the backup has caught up.
+    backup(&home, "run");
+    assert!(eventually(|| !warnings(&mut client).contains(&json!("low_space"))));
     let findings = home.run(&["doctor"], TIMEOUT_SECS).stdout;
     assert!(findings.contains("ok    space") && findings.contains("ok    backup"), "{findings}");
 
