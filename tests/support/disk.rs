@@ -1,6 +1,7 @@
 //! A small disk that tests can fill up and grow.
 
 use super::process::{ok, run};
+use rustix::mount::{MountFlags, mount_remount};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -50,26 +51,22 @@ impl SmallDisk {
 
     /// Makes the disk larger.
     pub fn grow(&self) {
-        assert!(self.resize(GROWN_DISK_MIB << 20), "failed to grow the disk");
+        self.resize(GROWN_DISK_MIB << 20).expect("the disk grows");
     }
 
     /// Fills the disk by shrinking it to its contents plus a few pages, so that it can grow again later.
     /// Returns false on failure, which can happen while another process is writing.
     pub fn fill(&self) -> bool {
         (0..FILL_ATTEMPTS).any(|_| {
-            let output = ok("df", &["--output=used", "-B1", text(&self.0)], 20).stdout;
-            let used: u64 = output
-                .lines()
-                .nth(1)
-                .and_then(|line| line.trim().parse().ok())
-                .expect("the text has a number");
-            self.resize((used + SLACK_BYTES).min(GROWN_DISK_MIB << 20))
+            let disk = rustix::fs::statvfs(&self.0).expect("the disk has a size");
+            let used = (disk.f_blocks - disk.f_bfree) * disk.f_frsize;
+            self.resize((used + SLACK_BYTES).min(GROWN_DISK_MIB << 20)).is_ok()
         })
     }
 
-    fn resize(&self, bytes: u64) -> bool {
-        let options = format!("remount,size={bytes}");
-        run(Command::new("mount").args(["-o", &options]).arg(&self.0), 20).code() == 0
+    /// Avoids mount(8), which depends on a mount table that other tests keep changing.
+    fn resize(&self, bytes: u64) -> rustix::io::Result<()> {
+        mount_remount(&self.0, MountFlags::empty(), format!("size={bytes}"))
     }
 }
 
