@@ -5,9 +5,8 @@ use super::output;
 use super::target::{self, DriveTarget};
 use super::{escape, progress};
 use larder_core::{Error, ErrorKind, Result};
-use larder_daemon::config::data_directory::contains_drive;
 use larder_daemon::config::options::GlobalOptions;
-use larder_daemon::config::paths::check_service_disk;
+use larder_daemon::config::paths::is_set_up;
 use larder_daemon::config::{Config, StoreSettings, logging};
 use larder_daemon::control::client::decode;
 use larder_daemon::control::protocol::ControlRequest;
@@ -70,7 +69,7 @@ impl CliContext {
     /// `Invalid` if there are several remote mounts; errors from [`Config::store`].
     pub fn store_or_mount(&self) -> Result<StoreSettings> {
         let store = self.store()?;
-        if self.options.data.is_some() || contains_drive(&store.data) {
+        if self.options.data.is_some() || is_set_up(&store.data) {
             return Ok(store);
         }
         match target::only_remote() {
@@ -164,7 +163,7 @@ impl CliContext {
             return Ok(vec![self.resolve(current_dir)?]);
         }
         let store = self.store()?;
-        if path.is_none() && self.projects_in(current_dir)?.is_empty() && contains_drive(&store.data) {
+        if path.is_none() && self.projects_in(current_dir)?.is_empty() && is_set_up(&store.data) {
             return Ok(vec![(store, Vec::new())]);
         }
         self.resolve_all_on_device(path)
@@ -178,7 +177,7 @@ impl CliContext {
         };
         let message = format!("{} is not in a Larder mount", path.display());
         // On a device without its own drive, the original error would suggest creating one.
-        if self.options.data.is_none() && self.store().is_ok_and(|store| !contains_drive(&store.data)) {
+        if self.options.data.is_none() && self.store().is_ok_and(|store| !is_set_up(&store.data)) {
             return Error::not_found(message)
                 .with_hint("mount the project, or give a path inside one of its mounts");
         }
@@ -195,7 +194,7 @@ impl CliContext {
     /// `NotFound` if there are none; errors from reading the mount table.
     pub fn sources(&self, remote_only: bool) -> Result<Vec<PathBuf>> {
         let default_data = self.store()?.data;
-        if self.options.data.is_some() || (contains_drive(&default_data) && !remote_only) {
+        if self.options.data.is_some() || (is_set_up(&default_data) && !remote_only) {
             return Ok(vec![default_data]);
         }
         Ok(target::remotes()?.into_iter().map(|(data, _)| data).collect())
@@ -212,8 +211,7 @@ impl CliContext {
     pub fn all_drives(&self) -> Result<Vec<StoreSettings>> {
         let local = self.store()?;
         let is_explicit = self.options.data.is_some();
-        let has_local =
-            is_explicit || contains_drive(&local.data) || check_service_disk(&local.data).is_err();
+        let has_local = is_explicit || is_set_up(&local.data);
         let mut others = if is_explicit || (has_local && self.options.json) {
             Vec::new()
         } else {

@@ -11,7 +11,7 @@ use larder_client::Session;
 use larder_core::percent::encoded;
 use larder_core::{Error, ErrorKind, Result, Stop};
 use larder_daemon::config::StoreSettings;
-use larder_daemon::config::data_directory::contains_drive;
+use larder_daemon::config::paths::is_set_up;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::control::status::StatusResponse;
@@ -212,7 +212,7 @@ fn warn_if_ambiguous(context: &CliContext, store: &StoreSettings) {
 /// Returns the local drive, or `None` if this machine only has a login to a server.
 fn local_drive(context: &CliContext) -> Result<Option<StoreSettings>> {
     let store = context.store()?;
-    let is_local = context.options.data.is_some() || contains_drive(&store.data);
+    let is_local = context.options.data.is_some() || is_set_up(&store.data);
     // With neither a drive nor a login, pick the drive, because its error explains how to create one.
     Ok((is_local || RegisteredServer::registered_urls().is_empty()).then_some(store))
 }

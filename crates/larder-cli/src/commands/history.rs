@@ -13,7 +13,7 @@ use clap::Args;
 use larder_core::percent::encoded;
 use larder_core::{DrivePath, Error, ErrorKind, Result};
 use larder_daemon::config::StoreSettings;
-use larder_daemon::config::data_directory::contains_drive;
+use larder_daemon::config::paths::is_set_up;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::{ControlRequest, StoreRequest};
 use larder_daemon::control::store::GcResponse;
@@ -256,7 +256,7 @@ impl PathHistory {
         let ProjectPath { project, path, .. } = ProjectPath::parse(text)?;
         let server = ServerOption::default().find(context)?;
         match server.project_api_path(&project) {
-            Err(error) if error.kind() == ErrorKind::NotFound && contains_drive(&context.store()?.data) => {
+            Err(error) if error.kind() == ErrorKind::NotFound && is_set_up(&context.store()?.data) => {
                 Ok(None)
             }
             api_path => {

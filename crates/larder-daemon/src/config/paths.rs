@@ -57,6 +57,12 @@ pub fn check_service_disk(data: &Path) -> Result<()> {
         .with_hint("connect and mount its disk, then run `sudo systemctl start larder`"))
 }
 
+/// Returns true if `data` contains a drive, or would if the service's data disk were mounted. Commands must
+/// then use `data`, rather than fall back to another drive.
+pub fn is_set_up(data: &Path) -> bool {
+    contains_drive(data) || check_service_disk(data).is_err()
+}
+
 /// Returns the default data directory. This is the system service's directory if it contains a drive that the
 /// user can see and the user has no drive of their own. Otherwise it is the user's own directory.
 pub fn default_data() -> Option<PathBuf> {
@@ -79,8 +85,7 @@ pub fn drives_in_home_directories() -> Vec<PathBuf> {
 fn choose_default_data(own: Option<PathBuf>, service: &Path) -> Option<PathBuf> {
     let has_own = own.as_ref().is_some_and(|own| contains_drive(own));
     // Only root and the service's user can see inside the service's directory.
-    let has_service = contains_drive(service) || check_service_disk(service).is_err();
-    if !has_own && has_service { Some(service.to_path_buf()) } else { own }
+    if !has_own && is_set_up(service) { Some(service.to_path_buf()) } else { own }
 }
 
 /// Entries whose presence indicates that a data directory contains a drive.

@@ -167,6 +167,19 @@ fn drive_on_another_disk_stays_there() {
             refused larder $command 2> refused
             grep "mount its disk" refused
         done
+
+        # Commands must not switch to a mount of another server.
+        export LARDER_ADMIN_PASSWORD="the other server"
+        larder up --no-mount --daemon --listen 127.0.0.1:0 --data other > output
+        larder status --json --data other | sed -n 's/.*"pid": *\([0-9]*\).*/\1/p' > pid
+        url=$(sed -n 's/^Browser *//p' output)
+        echo "$LARDER_ADMIN_PASSWORD" | larder login $url --password-stdin
+        larder mount --daemon ${url}home mnt
+        for command in "admin stats" deleted "user list"; do
+            refused larder $command 2> refused
+            grep "mount its disk" refused
+        done
+        larder umount mnt
         rmdir $disk
         "#,
     );
