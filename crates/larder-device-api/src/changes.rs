@@ -63,7 +63,9 @@ fn space(service: &Service) -> Result<Option<WireSpace>> {
 fn feed_failure(error: Error) -> Failure {
     match error.kind() {
         ErrorKind::Conflict if error.code() == ErrorCode::ServerRestored => {
-            Failure::from(error).hint("save any newer files, then list the folders again")
+            Failure::new(StatusCode::CONFLICT, ErrorKind::Conflict, error.message())
+                .code(error.code())
+                .hint("save any newer files, then list the folders again")
         }
         ErrorKind::Conflict | ErrorKind::Corrupt => {
             let message = "the change feed no longer reaches back to this cursor";

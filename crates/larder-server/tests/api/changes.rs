@@ -192,7 +192,7 @@ fn unknown_cursors_return_a_conflict() {
     (wrong_position[8], wrong_epoch[0]) = (wrong_position[8] ^ 0x80, wrong_epoch[0] ^ 0x80);
     for cursor in [wrong_position, wrong_epoch] {
         let path = format!("/changes?after={}", URL_SAFE_NO_PAD.encode(cursor));
-        world.get(&ann, &path).assert_problem(409, "conflict");
+        assert_eq!(world.get(&ann, &path).assert_problem(409, "conflict")["code"], "server-restored");
     }
 }
 
