@@ -333,8 +333,9 @@ impl Round<'_> {
         let new_entry = self.root.preserving_times([from, to], || self.create_new(to, rename))?;
         let local = new_entry.stat().map_err(io_error)?.change_token;
         // The rename should have changed only the ctime. If anything else differs, the next round must detect
-        // it.
-        if before == base.local && local == (ChangeToken { ctime: local.ctime, ..before }) {
+        // it. An item that is marked as gone needs the new ctime too, or it would count as restored.
+        if before.ctime == base.local.ctime && local == (ChangeToken { ctime: local.ctime, ..before }) {
+            let local = ChangeToken { ctime: local.ctime, ..base.local };
             records
                 .push(JournalRecord::Synced(to.clone(), CommonState { local, remote: base.remote.clone() }));
         }

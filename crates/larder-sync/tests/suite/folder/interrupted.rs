@@ -168,6 +168,20 @@ fn lost_response_causes_no_conflict_or_resurrection() {
 }
 
 #[test]
+fn following_a_rename_after_a_killed_run_causes_no_conflict() {
+    let (_, [one, other]) = devices(["draft", "list"]);
+    one.rename("draft", "letter");
+    one.sync();
+    truncate_last_outcome(&one);
+    other.sync();
+    other.rename("letter", "final");
+    other.write("final", "edited");
+    other.sync();
+    assert!(one.sync().conflicts.is_empty());
+    assert_eq!(contents(&one), contents(&other));
+}
+
+#[test]
 fn files_downloaded_by_a_killed_run_are_not_new() {
     let (_, [one, other]) = devices(["letter", "list"]);
     one.write("letter", "two");
