@@ -66,8 +66,8 @@ impl Table {
             compared.push(format!("{name}: {}{ratio}", format_value(*value)));
         }
         let goals: Vec<String> = row.goals.iter().map(|goal| format_goal(goal, row)).collect();
-        let verdict =
-            our_median.and_then(|ours| row.goals.iter().map(|goal| is_met(goal, row, ours, &peers)).min());
+        let checked = row.goals.iter().filter(|goal| can_check(goal, &peers));
+        let verdict = our_median.and_then(|ours| checked.map(|goal| is_met(goal, row, ours, &peers)).min());
         let workload = format!("{} ({})", row.workload, row.unit);
         markdown_row(&workload, &ours.map_or("–".into(), range), &compared, &goals.join(", "), verdict)
     }
@@ -179,6 +179,16 @@ fn format_goal(goal: &Goal, row: &Row) -> String {
     }
 }
 
+/// Returns false if `goal` compares Larder with peers that did not take part.
+fn can_check(goal: &Goal, peers: &[(&str, f64)]) -> bool {
+    match goal {
+        Goal::Fastest(_) | Goal::Median(_) => !peers.is_empty(),
+        Goal::Peer(peer, _) | Goal::Time(peer, _) => peers.iter().any(|(name, _)| name == peer),
+        Goal::Except(peer, _) => peers.iter().any(|(name, _)| name != peer),
+        Goal::AtMost(_) | Goal::AtLeast(_) => true,
+    }
+}
+
 fn is_met(goal: &Goal, row: &Row, ours: f64, peers: &[(&str, f64)]) -> bool {
     let beats_all = |factor: f64, is_selected: &dyn Fn(&str) -> bool| {
         peers
@@ -193,7 +203,7 @@ fn is_met(goal: &Goal, row: &Row, ours: f64, peers: &[(&str, f64)]) -> bool {
         Goal::Except(peer, factor) => beats_all(*factor, &|name| name != *peer),
         Goal::Median(factor) => {
             let values: Vec<f64> = peers.iter().map(|(_, value)| *value).collect();
-            values.is_empty() || advantage(row, ours, median(&values)) >= *factor
+            advantage(row, ours, median(&values)) >= *factor
         }
         Goal::AtMost(max) => ours <= *max,
         Goal::AtLeast(min) => ours >= *min,
@@ -230,6 +240,12 @@ mod tests {
         let values =
             [("small_get", "larder", 100.0), ("small_get", "nginx", 100.0), ("small_get", "apache", 70.0)];
         assert!(table(&values).markdown().contains("| **no** |"));
+    }
+
+    #[test]
+    fn a_target_has_no_verdict_if_its_peer_did_not_run() {
+        let text = table(&[("tree_copy", "larder", 4.0)]).markdown();
+        assert!(text.contains("| ≤ 5 × ext4 |  |"), "{text}");
     }
 
     #[test]
