@@ -10,13 +10,19 @@
 use super::txn::{AcceptedTimes, Txn};
 use crate::catalog::{MAX_CLOCK_SKEW_NS, NodeTimes};
 use larder_core::{Result, Timestamp};
+use std::collections::HashSet;
 
 /// Accepts the timestamps of nodes that are still in the state the device last saw.
 pub(super) fn accept(txn: &mut Txn<'_>, device_times: Vec<NodeTimes>) -> Result<()> {
     let next_change = txn.committed.changes.len();
     txn.device_ctimes.extend(device_times.iter().map(|times| ((times.node, next_change), times.ctime)));
     let max_ctime = txn.at.0.saturating_add(MAX_CLOCK_SKEW_NS);
-    for times in device_times.into_iter().filter(|times| times.ctime.0 <= max_ctime) {
+    let mut seen = HashSet::new();
+    for times in device_times {
+        // A second element for a node says when it lost a name, which is not its current ctime.
+        if !seen.insert(times.node) || times.ctime.0 > max_ctime {
+            continue;
+        }
         let before = txn.find_node(times.node)?;
         let is_unchanged = before
             .as_ref()

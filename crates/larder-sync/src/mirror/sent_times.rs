@@ -2,7 +2,7 @@
 //!
 //! Every entry in a push carries a node's current timestamps, which come from its latest local change.
 //! They are followed by the times at which files lost their names, which the server needs to tell a save from
-//! a later file with the same name. Those have no base ctime, so they do not become a node's timestamps.
+//! a later file with the same name. Those times do not become a node's timestamps.
 
 use crate::outbox::{MirrorStore, record_server_ctime};
 use larder_core::{Location, MINUTE_NS, Node, NodeId, OutboxStep, QueuedEntry, Result, Timestamp, existing};

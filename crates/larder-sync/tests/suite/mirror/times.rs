@@ -65,6 +65,22 @@ fn sending_a_change_keeps_all_times() {
 }
 
 #[test]
+fn the_time_of_an_unlink_does_not_replace_a_later_ctime() {
+    // With one of these offsets, the unlink has the same time as the server's commit.
+    for offset in 0..4 {
+        let (server, device, folder) = with_clock_skew(offset);
+        let file = device.create_node(ROOT, "first", Some(1)).expect("file was created");
+        device.run(Op::Link { node: file, parent: ROOT, name: name("second") }).expect("the link is created");
+        device.remove(ROOT, "first").expect("the name is removed");
+        device.create_node(folder, "other", Some(2)).expect("file was created");
+        device.rename((ROOT, "second"), (folder, "third")).expect("the file is renamed");
+        let before = times(&device.mirror);
+        device.settle();
+        assert_eq!(times(&server.catalog), before, "{offset}");
+    }
+}
+
+#[test]
 fn own_changes_are_not_reported_back() {
     let (_, device, folder) = with_clock_skew(1_000_000);
     let file = device.create_node(folder, "file", Some(1)).expect("file was created");
