@@ -22,10 +22,10 @@ mod unsent;
 mod uploader;
 
 use crate::outbox::QueueState;
-use crate::{ConflictPolicy, Mirror, SyncDeps};
+use crate::{ConflictPolicy, LabelFn, Mirror, SyncDeps};
 use arrivals::QueueTimes;
 use chunk_upload::ChunkUploader;
-use larder_core::{Error, Result, Timestamp};
+use larder_core::{Error, Result};
 use larder_drive::{Stoppable, Worker};
 use larder_policy::push::{BATCH_WINDOW, PushEvent};
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -41,9 +41,6 @@ const MAX_UNSAVED_RETRIES: u32 = 3;
 const UNSAVED_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The interval at which the background thread retries saving those files.
 const UNSAVED_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Formats a label for a given time, such as "conflict from laptop, 2026-11-21".
-pub type LabelFn = Arc<dyn Fn(Timestamp) -> String + Send + Sync>;
 
 /// The state of the outbox and of its upload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,10 +4,10 @@
 //! This module makes no timing decisions. It reports events to the [`PushSchedule`] and follows its
 //! instructions. Rewrites for rejected entries come from `conflict`.
 
+use super::ConflictSettings;
 use super::batch::{Batch, changed_folders};
 use super::chunk_upload::ChunkUploader;
-use super::{ConflictSettings, LabelFn};
-use crate::{ConflictPolicy, Mirror, ResolveOptions, RetryStage, SyncDeps};
+use crate::{ConflictPolicy, LabelFn, Mirror, ResolveOptions, RetryStage, SyncDeps};
 use larder_core::{ChunkId, Error, ErrorKind, QueuedEntry, Result};
 use larder_device_proto::{MAX_PUSH_ENTRIES, PushRejection, RemoteChange};
 use larder_drive::Drive;
