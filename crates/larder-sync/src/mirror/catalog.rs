@@ -9,7 +9,7 @@ use super::single_flight::{FlightGuard, SingleFlight};
 use super::update::{ServerUpdate, cursor_record};
 use crate::outbox::{self, KnownEntries, MirrorStore};
 use larder_core::{Error, ErrorKind, Name, Node, NodeId, Result, Timestamp, existing};
-use larder_device_proto::{Origin, QuotaSpace, RemoteChange};
+use larder_device_proto::{FolderPage, Origin, QuotaSpace, RemoteChange};
 use larder_drive::Drive;
 use larder_store::catalog::record_keys::mirror::CURSOR;
 use larder_store::catalog::{
@@ -27,12 +27,23 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 /// Entries per request.
-const PAGE_SIZE: usize = 1024;
+pub(super) const PAGE_SIZE: usize = 1024;
 /// How long the first listing of a folder waits for subtrees that are being loaded, which probably include
 /// it. Without this, `find` would race the crawler with one request per folder.
 const MAX_SUBTREES_WAIT: Duration = Duration::from_millis(500);
 
 type ChangeListener = Box<dyn Fn(&[CatalogChange]) + Send + Sync>;
+
+/// The result of comparing the mirror with one page of a folder listing.
+pub(super) struct PageDiff {
+    /// The listed names, and deletions for the stored names that the server does not have.
+    pub changes: Vec<RemoteChange>,
+    /// How much of the folder is known once the changes are stored.
+    pub coverage: KnownEntries,
+    /// True if the changes remove or overwrite anything, in which case [`Mirror::check_recovered`] must succeed
+    /// before they are stored.
+    pub replaces_files: bool,
+}
 
 /// A catalog that combines a local catalog with the server that it mirrors.
 pub struct Mirror {
@@ -238,7 +249,7 @@ impl Mirror {
 
     /// Fetches the next page of names after the `coverage` part of a folder. Returns those names, deletions
     /// for stored names that the server does not have, and the new coverage.
-    pub(super) fn fetch_next_page(
+    fn fetch_next_page(
         &self,
         folder: NodeId,
         coverage: &KnownEntries,
@@ -247,7 +258,20 @@ impl Mirror {
             KnownEntries::UpTo(last) => Some(last),
             KnownEntries::Nothing | KnownEntries::All | KnownEntries::Outdated => None,
         };
-        let page = self.origin.entries(folder, after, PAGE_SIZE)?;
+        let diff = self.compare_page(folder, after, self.origin.entries(folder, after, PAGE_SIZE)?)?;
+        if diff.replaces_files {
+            self.check_recovered()?;
+        }
+        Ok((diff.changes, diff.coverage))
+    }
+
+    /// Compares the mirror with `page`, which lists the server's names in `folder` that follow `after`.
+    pub(super) fn compare_page(
+        &self,
+        folder: NodeId,
+        after: Option<&Name>,
+        page: FolderPage,
+    ) -> Result<PageDiff> {
         let coverage = page.next.map_or(KnownEntries::All, KnownEntries::UpTo);
         let mut gone: BTreeMap<Name, NodeId> = BTreeMap::new();
         let mut last_listed = after.cloned();
@@ -268,15 +292,13 @@ impl Mirror {
             replaces_files |= gone.remove(&name).is_some_and(|stored_id| stored_id != node.node.id);
             remote_changes.push(RemoteChange::Name { parent: folder, name, node: Some(Box::new(node)) });
         }
-        if replaces_files || !gone.is_empty() {
-            self.check_recovered()?;
-        }
+        replaces_files |= !gone.is_empty();
         remote_changes.extend(gone.into_keys().map(|name| RemoteChange::Name {
             parent: folder,
             name,
             node: None,
         }));
-        Ok((remote_changes, coverage))
+        Ok(PageDiff { changes: remote_changes, coverage, replaces_files })
     }
 }
 

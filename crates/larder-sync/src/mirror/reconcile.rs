@@ -4,19 +4,20 @@
 //! after a rejection, because the mirror skipped the server's updates to names while the rejected change was
 //! pending, and those names may no longer exist on the server.
 //!
-//! The comparison proceeds folder by folder and page by page. The feed is followed in the meantime, so
-//! compared folders stay current and an interrupted comparison can resume. Names and nodes with pending local
-//! changes are not touched.
+//! The comparison proceeds in batches, each of which takes one request and covers many small folders or one
+//! page of a large folder. The feed is followed in the meantime, so compared folders stay current and an
+//! interrupted comparison can resume. Names and nodes with pending local changes are not touched.
 
 use super::acknowledged::acknowledged_record;
-use super::catalog::Mirror;
+use super::catalog::{Mirror, PAGE_SIZE, PageDiff};
 use super::reconcile_progress::{PendingFolders, ReconcileProgress};
 use super::update::{ServerUpdate, cursor_record};
 use crate::outbox::{KnownEntries, ReconcileMarker, finish_reconcile, keys, mark_stale};
 use larder_core::{Cursor, ErrorKind, Name, NodeId, Result};
-use larder_device_proto::RemoteChange;
+use larder_device_proto::{FolderPage, MAX_TREE_FOLDERS, RemoteChange};
+use larder_drive::is_in_tree;
 use larder_store::catalog::{CatalogChange, Durability, Op, RawTable, records};
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 
 impl Mirror {
     /// Reconciles the whole mirror with the server. Use this when the feed no longer reaches back to the last
@@ -46,13 +47,7 @@ impl Mirror {
             };
         // From here on, a restore is detected by the new cursor.
         self.store_progress(Some(&progress))?;
-        loop {
-            let (changes, is_complete) = self.reconcile_page(&mut progress, &mut pending)?;
-            on_commit(&changes);
-            if is_complete {
-                break;
-            }
-        }
+        while !self.reconcile_batch(&mut progress, &mut pending, &mut on_commit)? {}
         drop(pending);
         // A concurrent call to `reconcile_some` may have returned early because this call held the lock, so
         // wake the pusher to try again.
@@ -76,9 +71,9 @@ impl Mirror {
         Ok(())
     }
 
-    /// Advances the reconciliation that follows a rejection by up to `pages` pages. Returns true if there is
-    /// nothing more to do for now.
-    pub fn reconcile_some(&self, pages: usize) -> Result<bool> {
+    /// Advances the reconciliation that follows a rejection by one batch. Returns true if there is nothing
+    /// more to do for now.
+    pub fn reconcile_some(&self) -> Result<bool> {
         if !self.store.queue_state()?.needs_reconcile {
             return Ok(true);
         }
@@ -95,14 +90,9 @@ impl Mirror {
                 ReconcileProgress { marker, ..ReconcileProgress::default() }
             }
         };
-        for _ in 0..pages {
-            let (_, is_complete) = self.reconcile_page(&mut progress, &mut pending)?;
-            if is_complete {
-                // Reconciliation requests made in the meantime need another round.
-                return Ok(!self.store.queue_state()?.needs_reconcile);
-            }
-        }
-        Ok(false)
+        let is_complete = self.reconcile_batch(&mut progress, &mut pending, &mut |_| ())?;
+        // Reconciliation requests made in the meantime need another round.
+        Ok(is_complete && !self.store.queue_state()?.needs_reconcile)
     }
 
     /// Returns the newest reconciliation request, if a comparison starting now would satisfy it.
@@ -122,47 +112,78 @@ impl Mirror {
         Ok(folders)
     }
 
-    /// Compares one more page. Returns the resulting changes, and whether the comparison is complete.
-    fn reconcile_page(
+    /// Compares the next batch. Returns true if the comparison is complete.
+    fn reconcile_batch(
         &self,
         progress: &mut ReconcileProgress,
         pending: &mut PendingFolders,
-    ) -> Result<(Vec<CatalogChange>, bool)> {
+        on_commit: &mut dyn FnMut(&[CatalogChange]),
+    ) -> Result<bool> {
         let folders = match pending {
             Some(folders) => folders,
             None => pending.insert(self.remaining_folders(progress)?),
         };
-        let Some(folder) = folders.front().copied() else {
-            let changes = self.finish_reconciliation(progress)?;
+        let Some(first) = folders.front().copied() else {
+            on_commit(&self.finish_reconciliation(progress)?);
             *pending = None;
-            return Ok((changes, true));
+            return Ok(true);
         };
-        if progress.folder.replace(folder.0) != Some(folder.0) {
-            progress.last_name = None;
+        // The feed must not be applied meanwhile: its changes would be newer than the pages.
+        let _request_guard = self.server_request_lock.lock();
+        let after = progress.last_name.take().filter(|_| progress.folder == Some(first.0));
+        let after = after.map(Name::new).transpose()?;
+        let mut batch = vec![first];
+        let mut pages = HashMap::new();
+        if after.is_none() {
+            batch = folders.iter().copied().take(MAX_TREE_FOLDERS).collect();
+            let tree = self.origin.tree(&batch)?;
+            batch.truncate(tree.done);
+            pages.extend(tree.folders);
         }
-        let changes = self.reconcile_folder(folder, progress)?;
-        if progress.last_name.is_none() {
+        let mut is_restore_ruled_out = false;
+        for folder in batch {
+            let mut page = pages.remove(&folder);
+            // The server leaves out both missing and damaged folders. The reason does not matter for a folder
+            // that has been removed along with one of its ancestors.
+            if page.is_none() && (after.is_some() || is_in_tree(self.local(), folder)?) {
+                page = self.fetch_page(folder, after.as_ref())?;
+                is_restore_ruled_out = false;
+            }
+            let diff = page.map(|page| self.compare_page(folder, after.as_ref(), page)).transpose()?;
+            if !is_restore_ruled_out && diff.as_ref().is_some_and(|diff| diff.replaces_files) {
+                self.check_recovered()?;
+                is_restore_ruled_out = true;
+            }
+            on_commit(&self.store_page(folder, diff, progress)?);
+            if progress.last_name.is_some() {
+                break;
+            }
             folders.pop_front();
         }
-        Ok((changes, false))
+        Ok(false)
     }
 
-    /// Compares the next page of `folder`, starting at the position in `progress`. If the mirror has already
-    /// listed the folder beyond that page, it keeps that listing.
-    fn reconcile_folder(
+    /// Fetches the page of names that follow `after`. Returns `None` if the server does not have `folder`.
+    pub(crate) fn fetch_page(&self, folder: NodeId, after: Option<&Name>) -> Result<Option<FolderPage>> {
+        match self.origin.entries(folder, after, PAGE_SIZE) {
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+            page => page.map(Some),
+        }
+    }
+
+    /// Stores a compared page of `folder`, and advances `progress` past it. If the mirror has already listed
+    /// the folder beyond that page, it keeps that listing.
+    fn store_page(
         &self,
         folder: NodeId,
+        diff: Option<PageDiff>,
         progress: &mut ReconcileProgress,
     ) -> Result<Vec<CatalogChange>> {
-        // The feed must not be applied meanwhile: its changes would be newer than the page.
-        let _request_guard = self.server_request_lock.lock();
-        let from =
-            progress.last_name.take().map(|name| Name::new(name).map(KnownEntries::UpTo)).transpose()?;
-        let page = self.fetch_next_page(folder, &from.unwrap_or(KnownEntries::Nothing));
+        progress.folder = Some(folder.0);
         let _store_guard = self.store_lock.lock();
         let mut update = ServerUpdate { changes: Vec::new(), records: Vec::new() };
-        match page {
-            Ok((remote_changes, mut coverage)) => {
+        match diff {
+            Some(PageDiff { changes, mut coverage, .. }) => {
                 if let KnownEntries::UpTo(last) = &coverage {
                     progress.last_name = Some(last.as_bytes().to_vec());
                     let stored_coverage = self.store.known_entries(folder)?;
@@ -170,11 +191,11 @@ impl Mirror {
                         coverage = stored_coverage;
                     }
                 }
-                update = ServerUpdate { changes: remote_changes, records: vec![coverage.record(folder)] };
+                update = ServerUpdate { changes, records: vec![coverage.record(folder)] };
             }
             // The folder is gone, and comparing its parent will remove its name. Any pending local changes
             // are resolved when they are pushed.
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            None => {
                 if self.store.pending_step_count(folder, None)? == 0 {
                     update.records.push(Op::SetRecord {
                         table: RawTable::Mirror,
@@ -183,7 +204,6 @@ impl Mirror {
                     });
                 }
             }
-            Err(error) => return Err(error),
         }
         update.records.push(ReconcileProgress::record(Some(progress)));
         let listed = update.changes.iter().filter_map(|change| match change {

@@ -33,8 +33,6 @@ const RETRIES_BEFORE_SALVAGE: u32 = 10;
 /// Maximum number of times that the server may reject one entry for missing chunks that have already been
 /// uploaded.
 const MAX_MISSING_CHUNK_REJECTIONS: u32 = 4096;
-/// The number of pages reconciled per step.
-const RECONCILE_PAGES_PER_STEP: usize = 4;
 
 /// The outcome of a step.
 #[derive(Debug)]
@@ -155,7 +153,7 @@ impl Uploader {
             PushAction::AwaitQuiet => StepOutcome::Deferred(self.time_until_wake()),
             PushAction::BackOff => return Ok(StepOutcome::Deferred(self.time_until_wake())),
         };
-        let reconcile = || self.mirror.reconcile_some(RECONCILE_PAGES_PER_STEP);
+        let reconcile = || self.mirror.reconcile_some();
         match outcome {
             StepOutcome::Sent => match reconcile() {
                 Ok(_) => {}

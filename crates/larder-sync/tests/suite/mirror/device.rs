@@ -146,14 +146,13 @@ impl Device {
             let rewritten = rewritten.unwrap_or_else(|| panic!("{entry:?} cannot be resolved: {error:?}"));
             self.mirror.rewrite(rewritten, changes).expect("the entry is rewritten");
         }
-        self.reconcile_some(1);
+        self.reconcile_some();
         !entries.is_empty()
     }
 
-    /// Continues reconciling with the server for up to `pages` pages. Returns true if there is nothing more
-    /// to do for now.
-    pub fn reconcile_some(&self, pages: usize) -> bool {
-        self.mirror.reconcile_some(pages).expect("the pages are reconciled")
+    /// Reconciles one more batch with the server. Returns true if there is nothing more to do for now.
+    pub fn reconcile_some(&self) -> bool {
+        self.mirror.reconcile_some().expect("the batch is reconciled")
     }
 
     /// Pushes the whole outbox.
@@ -165,7 +164,7 @@ impl Device {
     /// Pushes the whole outbox, finishes reconciling and applies the change feed.
     pub fn settle(&self) {
         self.push_all();
-        while !self.reconcile_some(2) {}
+        while !self.reconcile_some() {}
         assert!(
             !self.mirror.queue_state().expect("outbox is readable").needs_reconcile,
             "everything is sent and reconciled"

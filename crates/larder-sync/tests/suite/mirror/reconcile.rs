@@ -7,13 +7,16 @@ use larder_core::{NodeId, NodeKind};
 use larder_store::Op;
 use larder_testkit::Server;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// The number of folders in the device's mirror.
 const FOLDERS: usize = 40;
 
 /// Returns a device that needs reconciling, because its last folder has a name that the server does not have.
+/// The server lists one folder per request.
 fn device_needing_reconcile() -> (Arc<Server>, Device, NodeId) {
     let server = Server::new();
+    server.tree_page_entries.store(1, Ordering::Relaxed);
     let one = Device::new(&server);
     let two = Device::new(&server);
     let file = one.create_node(ROOT, "file", Some(0)).expect("file was created");
@@ -74,20 +77,31 @@ fn reconciling_completes_under_constant_writes() {
 fn interrupted_reconciling_resumes_where_it_stopped() {
     let (server, device, last_folder) = device_needing_reconcile();
     device.push_all();
-    while !device.reconcile_some(1) && server.request_count() == 0 {}
+    while !device.reconcile_some() && server.request_count() == 0 {}
     let initial_requests = server.request_count();
     for _ in 0..FOLDERS / 2 {
-        assert!(!device.reconcile_some(1), "more folders are left");
+        assert!(!device.reconcile_some(), "more folders are left");
     }
     let first_half_requests = server.request_count() - initial_requests;
     let device = Device::with_index(device.backup(), &server);
     let before = server.request_count();
-    while !device.reconcile_some(1) {}
+    while !device.reconcile_some() {}
     let remaining_requests = server.request_count() - before;
     assert!(
         first_half_requests >= FOLDERS / 2 && remaining_requests <= FOLDERS / 2 + 4,
         "{first_half_requests} and {remaining_requests} requests"
     );
     assert!(!needs_reconcile(&device));
+    assert!(device.mirror.local().lookup(last_folder, &name("gone")).is_err());
+}
+
+#[test]
+fn reconciling_lists_many_folders_per_request() {
+    let (server, device, last_folder) = device_needing_reconcile();
+    server.tree_page_entries.store(4096, Ordering::Relaxed);
+    let before = server.request_count();
+    device.settle();
+    let requests = server.request_count() - before;
+    assert!(requests < FOLDERS / 2, "{requests} requests");
     assert!(device.mirror.local().lookup(last_folder, &name("gone")).is_err());
 }
