@@ -410,7 +410,8 @@ fn written_content(step: &OutboxStep, id: NodeId) -> Option<(ManifestRoot, Times
     }
 }
 
-fn path(folders: &[Name], name: &Name) -> String {
+/// Returns the path of `name` in the folder that `folders` lead to.
+pub(super) fn path(folders: &[Name], name: &Name) -> String {
     folders.iter().chain([name]).map(|name| format!("/{name}")).collect()
 }
 

@@ -7,12 +7,16 @@
 //!
 //! See `docs/decisions/0770-recover-cached-files-after-a-restore.md`.
 
+use super::{local, recover};
 use crate::SyncDeps;
 use larder_core::{ChunkId, ErrorKind, ManifestRoot, Name, Node, NodeId, Result};
-use larder_device_proto::MAX_MISSING_QUERY_IDS;
+use larder_device_proto::{FolderPage, MAX_MISSING_QUERY_IDS, MAX_TREE_FOLDERS};
 use larder_store::Lease;
 use larder_store::catalog::{DirEntry, HostedContent, OutboxStep, PAGE_SIZE};
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
+
+/// The number of cached files that are compared with the server together. Each may be in a different folder.
+const BATCH_FILES: usize = MAX_TREE_FOLDERS;
 
 /// Copies the cached files that the server lacks to the recovery folder. If the call is interrupted, repeating
 /// it copies only the remaining files.
@@ -33,6 +37,7 @@ pub(crate) fn recover_lost_files(deps: &SyncDeps) -> Result<()> {
         visited: HashSet::new(),
         unsent: HashSet::new(),
         next_entry: 0,
+        batch: Vec::new(),
         recovered: 0,
     };
     let outcome = scan.run();
@@ -58,49 +63,96 @@ struct Scan<'a> {
     unsent: HashSet<NodeId>,
     /// The number of the first outbox entry that has not been read yet.
     next_entry: u64,
+    /// The cached files that have yet to be compared with the server.
+    batch: Vec<CachedFiles>,
     recovered: usize,
+}
+
+/// The cached files in one page of a folder.
+struct CachedFiles {
+    folder: NodeId,
+    /// The name that precedes the page, or `None` for the first page.
+    after: Option<Name>,
+    /// The files, sorted by name.
+    files: Vec<DirEntry>,
 }
 
 impl Scan<'_> {
     fn run(&mut self) -> Result<()> {
         while let Some(folder) = self.folders.pop() {
-            if !self.visited.insert(folder) {
-                continue;
+            if self.visited.insert(folder) {
+                self.search(folder)?;
             }
-            let mut after = None;
-            loop {
-                let page = self.deps.mirror.local().list(folder, after.as_ref(), PAGE_SIZE)?;
-                self.read_outbox()?;
-                let Some(last) = page.last() else { break };
-                let subfolders = page.iter().filter(|entry| entry.node.is_folder());
-                self.folders.extend(subfolders.map(|entry| entry.node.id));
-                self.recover_page(folder, after, &page)?;
-                after = Some(last.name.clone());
+            if self.folders.is_empty() {
+                self.recover_batch()?;
             }
         }
         Ok(())
     }
 
-    /// Recovers the lost files in `page`, which lists the names in `folder` that follow `after`.
-    fn recover_page(&mut self, folder: NodeId, after: Option<Name>, page: &[DirEntry]) -> Result<()> {
-        let mut lost = Vec::new();
-        for entry in page {
-            if !self.unsent.contains(&entry.node.id) && false_if_unreadable(self.is_cached(&entry.node))? {
-                lost.push(entry);
+    /// Adds the cached files in `folder` to the batch, and queues its subfolders.
+    fn search(&mut self, folder: NodeId) -> Result<()> {
+        let mut after = None;
+        loop {
+            let page = self.deps.mirror.local().list(folder, after.as_ref(), PAGE_SIZE)?;
+            self.read_outbox()?;
+            let Some(last_name) = page.last().map(|entry| entry.name.clone()) else { return Ok(()) };
+            let mut files = Vec::new();
+            for entry in page {
+                if entry.node.is_folder() {
+                    self.folders.push(entry.node.id);
+                } else if !self.unsent.contains(&entry.node.id) && self.is_cached(&entry.node)? {
+                    files.push(entry);
+                }
+            }
+            if !files.is_empty() {
+                self.batch.push(CachedFiles { folder, after, files });
+            }
+            if self.batch.iter().map(|cached| cached.files.len()).sum::<usize>() >= BATCH_FILES {
+                self.recover_batch()?;
+            }
+            after = Some(last_name);
+        }
+    }
+
+    /// Recovers the files in the batch that the server has lost.
+    ///
+    /// A partly cached file is recovered if the server has the rest, as it does when this device has appended
+    /// to an older file without reading it.
+    fn recover_batch(&mut self) -> Result<()> {
+        let SyncDeps { mirror, drive, .. } = self.deps;
+        let mut batch = std::mem::take(&mut self.batch);
+        self.drop_files_on_server(&mut batch)?;
+        let lease = drive.chunks().lease();
+        let mut uncached = HashMap::new();
+        for file in batch.iter().flat_map(|cached| &cached.files) {
+            if let Some(ids) = none_if_unreadable(self.uncached_chunks(&file.node, &lease))? {
+                uncached.insert(file.node.id, ids);
             }
         }
-        self.drop_files_on_server(folder, after, &mut lost)?;
-        let lease = self.deps.drive.chunks().lease();
-        let mut complete = Vec::new();
-        for entry in lost {
-            if false_if_unreadable(self.is_complete(&entry.node, &lease))? {
-                complete.push(entry);
-            }
+        let wanted: Vec<ChunkId> = uncached.values().flatten().copied().collect();
+        let mut lost_chunks = HashSet::new();
+        for ids in wanted.chunks(MAX_MISSING_QUERY_IDS) {
+            lost_chunks.extend(self.deps.origin.missing(ids)?);
         }
-        if !complete.is_empty() {
-            let SyncDeps { mirror, drive, .. } = self.deps;
-            let target = self.recovery_folder.clone();
-            self.recovered += mirror.recover_copies(folder, &complete, target, &self.unsent, drive.now())?;
+        for CachedFiles { folder, files, .. } in batch {
+            let (complete, incomplete): (Vec<_>, Vec<_>) = files.iter().partition(|file| {
+                uncached.get(&file.node.id).is_some_and(|ids| !ids.iter().any(|id| lost_chunks.contains(id)))
+            });
+            for file in incomplete {
+                let path = recover::path(&local::last_known_path(mirror.local(), folder)?, &file.name);
+                tracing::warn!(
+                    path,
+                    "cannot recover a file that the server has lost: only part of it is cached"
+                );
+            }
+            if !complete.is_empty() {
+                let target = self.recovery_folder.clone();
+                self.recovered +=
+                    mirror.recover_copies(folder, &complete, target, &self.unsent, drive.now())?;
+                // A folder that is searched again must not be copied again.
+                self.read_outbox()?;
+            }
         }
         Ok(())
     }
@@ -127,62 +179,63 @@ impl Scan<'_> {
     /// count, because they are published again from their originals.
     fn is_cached(&self, node: &Node) -> Result<bool> {
         let Some(root) = node.manifest_root().filter(|_| !node.draft) else { return Ok(false) };
-        Ok(self.deps.drive.contents().residency(node)?.bytes > 0
+        let residency = none_if_unreadable(self.deps.drive.contents().residency(node))?;
+        Ok(residency.is_none_or(|residency| residency.bytes > 0)
             && HostedContent::read(self.deps.mirror.local(), root)?.is_none())
     }
 
-    /// Removes the files whose content the server lists in `folder`. `files` are sorted by name, and all
-    /// follow `after`.
-    fn drop_files_on_server(
-        &self,
-        folder: NodeId,
-        mut after: Option<Name>,
-        files: &mut Vec<&DirEntry>,
-    ) -> Result<()> {
-        while files.last().is_some_and(|last| after.as_ref() < Some(&last.name)) {
-            let page = match self.deps.origin.entries(folder, after.as_ref(), PAGE_SIZE) {
-                Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => break,
-                page => page?,
-            };
-            let contents: HashSet<&ManifestRoot> =
-                page.entries.iter().filter_map(|(_, remote)| remote.node.manifest_root()).collect();
-            files.retain(|file| file.node.manifest_root().is_some_and(|root| !contents.contains(root)));
-            if page.next.is_none() {
-                break;
+    /// Removes the files whose content the server lists in the same folder.
+    fn drop_files_on_server(&self, batch: &mut [CachedFiles]) -> Result<()> {
+        let (mut first_pages, later_pages): (Vec<_>, Vec<_>) =
+            batch.iter_mut().partition(|cached| cached.after.is_none());
+        while !first_pages.is_empty() {
+            let folders: Vec<NodeId> = first_pages.iter().map(|cached| cached.folder).collect();
+            let tree = self.deps.origin.tree(&folders)?;
+            let pages: HashMap<NodeId, FolderPage> = tree.folders.into_iter().collect();
+            for cached in first_pages.drain(..tree.done) {
+                self.drop_listed(cached, pages.get(&cached.folder).cloned())?;
             }
-            after = page.next;
+        }
+        for cached in later_pages {
+            self.drop_listed(cached, self.deps.mirror.fetch_page(cached.folder, cached.after.as_ref())?)?;
         }
         Ok(())
     }
 
-    /// Returns true if the server has every part of a file that is not cached, as it does when this device
-    /// has appended to an older file without reading it. Adds the file's chunks to `lease`.
-    fn is_complete(&self, node: &Node, lease: &Lease) -> Result<bool> {
-        let SyncDeps { drive, origin, .. } = self.deps;
-        let Some(root) = node.manifest_root() else { return Ok(false) };
-        let manifest = drive.contents().local_manifest(root)?;
+    /// Removes the files whose content is listed in `page`, or in the pages that follow it.
+    fn drop_listed(&self, cached: &mut CachedFiles, mut page: Option<FolderPage>) -> Result<()> {
+        let CachedFiles { folder, files, .. } = cached;
+        while let Some(FolderPage { entries, next }) = page.take() {
+            let contents: HashSet<&ManifestRoot> =
+                entries.iter().filter_map(|(_, remote)| remote.node.manifest_root()).collect();
+            files.retain(|file| file.node.manifest_root().is_some_and(|root| !contents.contains(root)));
+            if let Some(after) = next
+                && files.last().is_some_and(|last| after < last.name)
+            {
+                page = self.deps.mirror.fetch_page(*folder, Some(&after))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the chunks of a file that are not cached, and adds all of the file's chunks to `lease`.
+    fn uncached_chunks(&self, node: &Node, lease: &Lease) -> Result<Vec<ChunkId>> {
+        let Some(root) = node.manifest_root() else { return Ok(Vec::new()) };
+        let manifest = self.deps.drive.contents().local_manifest(root)?;
         // A manifest page that is not cached stands for the chunks below it.
         let ids = manifest.locate(0).map(|entry| entry.located().extent.id);
         let ids: Vec<ChunkId> = ids.filter(|id| !id.is_hole()).collect();
         for id in &ids {
             lease.protect(id);
         }
-        for uncached in drive.chunks().missing(&ids)?.chunks(MAX_MISSING_QUERY_IDS) {
-            if !origin.missing(uncached)?.is_empty() {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        self.deps.drive.chunks().missing(&ids)
     }
 }
 
 /// Keeps a file with a damaged or oversized manifest from blocking the recovery of all others.
-fn false_if_unreadable(outcome: Result<bool>) -> Result<bool> {
+fn none_if_unreadable<T>(outcome: Result<T>) -> Result<Option<T>> {
     match outcome {
-        Err(error) if matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::Unsupported) => {
-            tracing::warn!(%error, "cannot recover a cached file");
-            Ok(false)
-        }
-        outcome => outcome,
+        Err(error) if matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::Unsupported) => Ok(None),
+        outcome => outcome.map(Some),
     }
 }

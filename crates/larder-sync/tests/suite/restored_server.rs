@@ -238,7 +238,11 @@ fn a_listing_from_a_restored_server_reverts_nothing() {
 fn a_file_that_moves_during_the_search_is_recovered() {
     let world = World::new();
     world.store("old same", "new same");
-    world.create(ROOT, "unchanged", "same");
+    // These files fill a batch, so the root is compared before the folder is searched.
+    let unchanged: Vec<String> = (0..2 * PAGE_SIZE).map(|number| format!("/unchanged {number}")).collect();
+    for path in &unchanged {
+        world.create(ROOT, &path[1..], "same");
+    }
     let folder = world.server.create(ROOT, "folder", NodeKind::Folder);
     let file = world.create(folder, "file", "new");
     world.begin_restore();
@@ -251,7 +255,9 @@ fn a_file_that_moves_during_the_search_is_recovered() {
             .commit(&deps.actor, Vec::new(), vec![rename], Durability::Process)
             .expect("the file moves");
     }));
-    world.assert_syncs_to(&[("/Recovered/file", "new"), ("/file", "old"), ("/unchanged", "same")]);
+    let mut expected = vec![("/Recovered/file", "new"), ("/file", "old")];
+    expected.extend(unchanged.iter().map(|path| (path.as_str(), "same")));
+    world.assert_syncs_to(&expected);
 }
 
 #[test]
@@ -327,6 +333,34 @@ fn only_the_lost_files_of_a_large_folder_are_recovered() {
     let conflicts = world.device.deps.mirror.conflicts().expect("the records are readable");
     let old_paths: Vec<String> = conflicts.into_iter().filter_map(|conflict| conflict.old).collect();
     assert_eq!(old_paths, lost.map(|name| format!("/{name}")));
+}
+
+#[test]
+fn requests_do_not_grow_with_the_number_of_folders() {
+    let requests = [5, 50].map(|count| {
+        let world = World::new();
+        world.server.tree_page_entries.store(4096, Ordering::Relaxed);
+        world.store("head", "tail");
+        let [old, new] = ["old", "new"].map(|name| world.server.create(ROOT, name, NodeKind::Folder));
+        let mut appended = Vec::new();
+        for number in 0..count {
+            let [old, new] =
+                [old, new].map(|parent| world.server.create(parent, &number.to_string(), NodeKind::Folder));
+            appended.push(world.create(old, "file", "head tail"));
+            world.create(new, "file", "tail");
+        }
+        world.begin_restore();
+        for file in appended {
+            world.write(file, "head");
+        }
+        world.server.remove(ROOT, "new");
+        world.server.purge(usize::MAX);
+        let before = world.server.request_count();
+        catch_up(&world.device.deps).expect("the device catches up");
+        assert_eq!(world.device.deps.mirror.recovered_count(), 2 * count);
+        world.server.request_count() - before
+    });
+    assert_eq!(requests[0], requests[1]);
 }
 
 #[test]
