@@ -21,15 +21,20 @@ pub struct SyncDeps {
     pub origin: Arc<dyn Origin>,
     /// The actor on whose behalf the sync tasks commit changes.
     pub actor: Actor,
-    /// The name of the top-level recovery folder, such as "Recovered from laptop, 2026-11-21". The default is
-    /// "Recovered".
+    /// The name of the top-level recovery folder, such as "Recovered from laptop, 2026-11-21".
     pub recovery_folder: LabelFn,
 }
 
 impl SyncDeps {
     /// Connects the components. From now on, `drive` is notified of all server state that `mirror` stores.
-    pub fn new(drive: Arc<Drive>, mirror: Arc<Mirror>, origin: Arc<dyn Origin>, actor: Actor) -> Self {
+    pub fn new(
+        drive: Arc<Drive>,
+        mirror: Arc<Mirror>,
+        origin: Arc<dyn Origin>,
+        actor: Actor,
+        recovery_folder: LabelFn,
+    ) -> Self {
         mirror.drive.get_or_init(|| Arc::downgrade(&drive));
-        Self { drive, mirror, origin, actor, recovery_folder: Arc::new(|_| "Recovered".to_owned()) }
+        Self { drive, mirror, origin, actor, recovery_folder }
     }
 }

@@ -135,8 +135,8 @@ impl RemoteSession {
         let device = server.device.clone();
         let label: LabelFn = Arc::new(move |at| format!("conflict from {device}, {}", format_day(at)));
         let device = server.device.clone();
-        let mut deps = SyncDeps::new(drive.clone(), mirror.clone(), origin, actor::server());
-        deps.recovery_folder = Arc::new(move |at| format!("Recovered from {device}, {}", format_day(at)));
+        let recovery_folder = Arc::new(move |at| format!("Recovered from {device}, {}", format_day(at)));
+        let deps = SyncDeps::new(drive.clone(), mirror.clone(), origin, actor::server(), recovery_folder);
         let follower = FeedFollower::start(deps.clone())?;
         let pusher = Pusher::start(deps.clone(), ConflictSettings { label, policy: settings.policy })?;
         let pinner = if settings.fetch_pinned { Pinner::start(drive.clone())? } else { None };

@@ -207,8 +207,9 @@ fn listen(
     let subscription = drive
         .subscribers()
         .subscribe(Box::new(move |event| sink.lock().extend_from_slice(event.changes)), None);
+    let actor = Actor::new(Frontend::Api, 0, 0, "larder");
     let deps =
-        SyncDeps::new(drive, mirror.clone(), server.clone(), Actor::new(Frontend::Api, 0, 0, "larder"));
+        SyncDeps::new(drive, mirror.clone(), server.clone(), actor, Arc::new(|_| "Recovered".to_owned()));
     (reported, (deps, subscription))
 }
 

@@ -89,7 +89,8 @@ impl Device {
         let drive =
             Drive::open_remote(deps(), DriveSettings::default(), fetch, placements).expect("drive opens");
         let actor = Actor::new(Frontend::Api, 0, 0, "larder");
-        let deps = SyncDeps::new(drive.clone(), mirror, server.clone(), actor);
+        let recovery_folder = Arc::new(|_| "Recovered".to_owned());
+        let deps = SyncDeps::new(drive.clone(), mirror, server.clone(), actor, recovery_folder);
         Self { drive, deps, faults }
     }
 

@@ -66,7 +66,8 @@ impl Device {
         let conflicts = ConflictSettings { label, policy: ConflictPolicy::KeepBoth };
         let started = Instant::now();
         let actor = Actor::new(Frontend::Api, 0, 0, "larder");
-        let deps = SyncDeps::new(drive.clone(), mirror.clone(), origin, actor);
+        let recovery_folder = Arc::new(|_| "Recovered".to_owned());
+        let deps = SyncDeps::new(drive.clone(), mirror.clone(), origin, actor, recovery_folder);
         let uploader = Uploader::new(deps.clone(), conflicts, started);
         let mount = drive.mount();
         let actor = Actor::new(Frontend::Mount, 0, 0, "");

@@ -82,7 +82,8 @@ impl Device {
         let label = Arc::new(|_| "conflict".into());
         let conflicts = ConflictSettings { label, policy };
         let actor = Actor::new(Frontend::Api, 0, 0, "larder");
-        let deps = SyncDeps::new(drive.clone(), mirror.clone(), origin, actor);
+        let recovery_folder = Arc::new(|_| "Recovered".to_owned());
+        let deps = SyncDeps::new(drive.clone(), mirror.clone(), origin, actor, recovery_folder);
         let uploader = Uploader::new(deps.clone(), conflicts, started);
         let wakes_at = Duration::ZERO;
         let user = User::new(link.clone(), mirror.clone(), drive.clone(), faults.clone());
