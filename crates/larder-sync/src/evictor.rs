@@ -258,10 +258,15 @@ impl EvictionTask {
         Ok(ProtectedSet { outbox_len, fetching_count: fetching.len(), in_use, cursor })
     }
 
-    /// Frees space. Returns false if another maintenance job is running. On a full disk, first waits a while
-    /// for that job to finish.
+    /// Frees space. Returns false if the eviction has to wait for another maintenance job, or for the recovery
+    /// of files after a restore. On a full disk, first waits a while for the other job to finish.
     fn free_space(&self, reason: EvictionReason, protected_set: &ProtectedSet) -> Result<bool> {
         let is_full = matches!(reason, EvictionReason::DiskFull { .. });
+        // A full disk is the exception, because the recovery needs some space too.
+        if !is_full && self.drive.catalog().outbox().is_some_and(|outbox| outbox.is_recovering()) {
+            self.capacity.finish_eviction(None);
+            return Ok(false);
+        }
         let mut guard = self.lock.acquire_timeout(Duration::ZERO);
         let mut waits = if is_full { MAX_LOCK_WAITS } else { 0 };
         while guard.is_none() && waits > 0 && !self.capacity.is_shut_down() {

@@ -208,6 +208,7 @@ pub fn catch_up(deps: &SyncDeps) -> Result<()> {
         match mirror.follow(CHANGES_PER_COMMIT) {
             Ok((_, more)) => {
                 if !more {
+                    mirror.is_recovering.store(false, Ordering::Relaxed);
                     drive.quota().set_server_space(mirror.space());
                     return Ok(());
                 }
@@ -215,6 +216,7 @@ pub fn catch_up(deps: &SyncDeps) -> Result<()> {
             Err(error) if error.kind() == ErrorKind::Conflict => {
                 tracing::info!(%error, "reconciling everything");
                 if mirror.was_server_restored()? {
+                    mirror.is_recovering.store(true, Ordering::Relaxed);
                     recover_lost_files(deps)?;
                     mirror.discard_reconcile_progress()?;
                 }

@@ -20,6 +20,10 @@ pub trait Outbox {
     /// `Conflict` if changes may be missing, or if this device still has to do a full reconciliation.
     fn verify_acknowledged(&self) -> Result<()>;
 
+    /// Returns true if this device has noticed that the server was restored from a backup, and has not caught
+    /// up yet. Until then, the cache may hold the only copy of files that are not in the outbox.
+    fn is_recovering(&self) -> bool;
+
     /// Asks the server whether it can restore deleted files of this project.
     ///
     /// # Errors

@@ -67,6 +67,8 @@ pub struct Mirror {
     pub(crate) conflict_count: Mutex<Option<usize>>,
     /// The number of files and folders moved to the recovery folder since the mirror was opened.
     pub(crate) recovered_total: AtomicU64,
+    /// See [`Outbox::is_recovering`].
+    pub(crate) is_recovering: AtomicBool,
     /// Serializes storing the server's state.
     pub(super) store_lock: Mutex<()>,
     ids: Option<IdAllocator>,
@@ -102,6 +104,7 @@ impl Mirror {
             reconcile_queue: Mutex::default(),
             conflict_count: Mutex::default(),
             recovered_total: AtomicU64::new(0),
+            is_recovering: AtomicBool::new(false),
             store_lock: Mutex::new(()),
             ids: None,
             session_id,

@@ -13,6 +13,7 @@ use larder_store::catalog::{
     CatalogChange, Durability, HostedContent, Op, Outbox, OutboxStep, RawTable, Replace, Unlink,
 };
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 
 /// The result of a push.
 #[derive(Debug)]
@@ -331,6 +332,10 @@ impl Outbox for Mirror {
     fn verify_acknowledged(&self) -> Result<()> {
         let current = self.origin.changes(&self.cursor()?, 1)?.cursor;
         self.acknowledged_cursor()?.map_or(Ok(()), |last| self.check_acknowledged(&last, &current))
+    }
+
+    fn is_recovering(&self) -> bool {
+        self.is_recovering.load(Ordering::Relaxed)
     }
 
     fn server_keeps_history(&self) -> Result<bool> {

@@ -1,17 +1,23 @@
 //! Tests when a device's evictor runs.
 
+use crate::salvage::Device;
 use bytes::Bytes;
-use larder_core::{ChunkId, Timestamp};
+use larder_core::{ChunkId, NodeId, NodeKind, Timestamp};
 use larder_drive::maintenance::Maintenance;
 use larder_drive::{Clock, Drive, DriveDeps, DriveSettings};
 use larder_store::log::{self, IoOperation, IoTrace, LogStore};
 use larder_store::{Capacity, CapacityStore, ChunkStore, KvCatalog, Projects};
+use larder_sync::catch_up;
 use larder_sync::evictor::Evictor;
+use larder_testkit::Server;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 const ENOSPC: i32 = 28;
+/// The size limit of a cache, in bytes.
+const LIMIT: u64 = 4 << 20;
 /// Longer than the time taken by an eviction that frees nothing.
 const SHORT_WAIT: Duration = Duration::from_millis(200);
 
@@ -40,9 +46,17 @@ fn chunk(number: u32) -> (ChunkId, Bytes) {
     (ChunkId::from_body(&body), body.into())
 }
 
+fn wait_until_within_limit(store: &LogStore) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while store.log_bytes().expect("the length is known") > LIMIT {
+        assert!(Instant::now() < deadline, "the log stays above its limit");
+        #[expect(clippy::disallowed_methods, reason = "polls for the evictor, which sends no event")]
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
 #[test]
 fn the_log_shrinks_after_the_last_fetch_has_exceeded_the_limit() {
-    const LIMIT: u64 = 4 << 20;
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let settings = log::LogSettings { segment_bytes: 1 << 20, is_cache: true, ..Default::default() };
     let jobs = open_mirror(folder.path(), settings, None);
@@ -57,13 +71,36 @@ fn the_log_shrinks_after_the_last_fetch_has_exceeded_the_limit() {
         let no_eviction = jobs.lock.acquire();
         fetches.put_all(&fetches.lease(), &chunks).expect("the chunks are stored");
         drop(no_eviction);
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while jobs.store.log_bytes().expect("the length is known") > LIMIT {
-            assert!(Instant::now() < deadline, "the log stays above its limit");
-            #[expect(clippy::disallowed_methods, reason = "polls for the evictor, which sends no event")]
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        wait_until_within_limit(&jobs.store);
     }
+}
+
+#[test]
+fn nothing_is_evicted_while_files_are_recovered_after_a_restore() {
+    let server = Server::new();
+    let deps = Device::new(&server, &Arc::default()).deps;
+    *server.lost_cursor.lock() = deps.mirror.cursor().ok();
+    server.create(NodeId::ROOT, "advances the feed", NodeKind::Folder);
+    *server.after_listing.lock() =
+        Some(Box::new(|server| server.is_unreachable.store(true, Ordering::Relaxed)));
+    catch_up(&deps).expect_err("the connection is lost during the recovery");
+
+    let folder = tempfile::tempdir().expect("the temporary folder is created");
+    let settings = log::LogSettings { segment_bytes: 1 << 20, is_cache: true, ..Default::default() };
+    let jobs = Maintenance { drive: deps.drive.clone(), ..open_mirror(folder.path(), settings, None) };
+    let capacity = Arc::new(Capacity::new(LIMIT));
+    let _evictor = Evictor::start(capacity.clone(), &jobs, 0).expect("the evictor starts");
+    let fetches = CapacityStore::for_fetches(jobs.store.clone(), capacity);
+    // The second batch finds the log far above its limit, so it waits for the evictor's decision.
+    for batch in [0..80, 80..81] {
+        let chunks: Vec<_> = batch.map(chunk).collect();
+        fetches.put_all(&fetches.lease(), &chunks).expect("the chunks are stored");
+    }
+    assert!(jobs.store.log_bytes().expect("the length is known") > 81 * (64 << 10));
+
+    server.is_unreachable.store(false, Ordering::Relaxed);
+    catch_up(&deps).expect("the device catches up");
+    wait_until_within_limit(&jobs.store);
 }
 
 #[test]
