@@ -66,6 +66,7 @@ mod mounts {
     mod privileges;
     mod real_tree;
     mod semantics;
+    mod shared_descriptor;
     mod tree;
     mod underlying_folder;
 }

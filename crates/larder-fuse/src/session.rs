@@ -184,7 +184,7 @@ fn serve(
 fn open_session(adapter: Adapter, connection: OwnedFd, threads: usize) -> std::io::Result<Session<Adapter>> {
     let mut config = fuser::Config::default();
     config.n_threads = Some(threads);
-    config.clone_fd = true;
+    config.clone_fd = attach::can_clone(&connection);
     // The kernel decides who has access.
     Session::from_fd(adapter, connection, fuser::SessionACL::All, config)
 }

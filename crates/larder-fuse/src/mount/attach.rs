@@ -24,6 +24,8 @@ use std::process::{Command, Output, Stdio};
 const FUSERMOUNT: &str = "fusermount3";
 /// The bit of CAP_SYS_ADMIN in the mask of `/proc/self/status`. Source: capabilities(7).
 const SYS_ADMIN_BIT: u32 = 21;
+/// Attaches a new descriptor of `/dev/fuse` to an existing connection. Source: `linux/fuse.h`.
+const FUSE_DEV_IOC_CLONE: libc::Ioctl = libc::_IOR::<u32>(229, 0);
 
 /// Checks that this process can mount through FUSE.
 ///
@@ -62,6 +64,17 @@ pub fn may_mount() -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("CapEff:")).map(str::trim);
     mask.and_then(|mask| u64::from_str_radix(mask, 16).ok())
         .is_some_and(|mask| mask >> SYS_ADMIN_BIT & 1 == 1)
+}
+
+/// Returns true if each thread can have its own descriptor for `connection`. This is not possible under
+/// qemu-user, or if root has passed the connection to a user who may not open `/dev/fuse`.
+pub(crate) fn can_clone(connection: &OwnedFd) -> bool {
+    let Ok(clone) = rustix::fs::open("/dev/fuse", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty()) else {
+        return false;
+    };
+    let original = connection.as_raw_fd();
+    // SAFETY: the ioctl reads one 32-bit descriptor number from its argument.
+    unsafe { libc::ioctl(clone.as_raw_fd(), FUSE_DEV_IOC_CLONE, &raw const original) == 0 }
 }
 
 /// Mounts with mount(2). Requires [`may_mount`].
