@@ -10,13 +10,19 @@ use std::process::Command;
 
 const TIMEOUT_SECS: u64 = 600;
 
+/// Returns a command that runs a Python script in `examples/`, or `None` if its libraries are not installed.
+pub fn example_script(name: &str) -> Option<Command> {
+    let libraries = super::library("LARDER_TEST_EXPORT_LIBRARIES", "python3")?;
+    let mut script = Command::new("python3");
+    script.arg(format!("{}/examples/{name}", env!("CARGO_MANIFEST_DIR"))).env("PYTHONPATH", libraries);
+    Some(script)
+}
+
 /// Exports the drive of `env` with `larder export`, and then with the script if its libraries are installed.
 /// Returns the target and the output of each.
 pub fn export_with_both(env: &TestEnv, key: Option<&Path>) -> Vec<(PathBuf, ProcessOutput)> {
     let mut exporters = vec![("by-larder", env.command(&["export"]), "--encryption-key")];
-    if let Some(libraries) = super::library("LARDER_TEST_EXPORT_LIBRARIES", "python3") {
-        let mut script = Command::new("python3");
-        script.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/examples/export.py")).env("PYTHONPATH", libraries);
+    if let Some(script) = example_script("export.py") {
         exporters.push(("by-script", script, "--key"));
     }
     let mut exports = Vec::new();

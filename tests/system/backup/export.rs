@@ -1,9 +1,9 @@
-//! Tests `larder export`, and compares it with `examples/export.py`.
+//! Tests `larder export`, and compares it with `examples/export.py` and `examples/unpack-backup.py`.
 
 use super::faults::damage;
 use super::{KEY, TIMEOUT_SECS, backup, backup_env, put};
 use crate::support::disk::text;
-use crate::support::export::{export_with_both, exported_state};
+use crate::support::export::{example_script, export_with_both, exported_state};
 use crate::support::server::{Server, TestEnv};
 use crate::support::world::{MIB, publish};
 use crate::support::{eventually, is_root, missing_requirement, process, skip};
@@ -271,6 +271,37 @@ fn content_that_is_stored_elsewhere_is_listed() -> std::io::Result<()> {
     let store =
         LogStore::open_read_only(&home.data_dir(), &home.path("scratch"), &deps).expect("the store opens");
     store.check_complete().and_then(|()| store.close()).expect("nothing is lost");
+    Ok(())
+}
+
+#[test]
+fn a_backup_is_exported_without_larder() -> std::io::Result<()> {
+    let Some(mut unpack) = example_script("unpack-backup.py") else { return Ok(()) };
+    let rescuer = TestEnv::new();
+    let [disk, key] = ["usb", "key"].map(|name| rescuer.path(name));
+    fs::write(&key, KEY)?;
+    let home = backup_env(&["--backup", text(&disk)]);
+    let mut random = Random::seeded();
+    let mut files = Vec::new();
+    // Each start begins an epoch. The large file needs a new manifest, and the small files go into deltas.
+    for epoch in 0..2 {
+        let server = home.start();
+        for size in [2 * MIB, 10, 20] {
+            let (name, content) = (format!("{epoch}-{size}"), random.bytes(size));
+            put(&mut server.client(), &name, &content);
+            backup(&home, "run");
+            files.push((name, content));
+        }
+        crash_and_end_segment(&home, server)?;
+    }
+
+    process::run(unpack.args([disk, rescuer.data_dir()]).arg("--key").arg(key), TIMEOUT_SECS).ok();
+    for (target, output) in export_with_both(&rescuer, None) {
+        output.ok();
+        for (name, content) in &files {
+            assert!(fs::read(target.join("home").join(name))? == *content, "{name}");
+        }
+    }
     Ok(())
 }
 
