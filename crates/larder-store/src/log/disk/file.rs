@@ -214,6 +214,11 @@ impl DiskFile {
     }
 
     fn io_error(&self, action: &str, e: io::Error) -> Error {
-        Error::io(format!("{action} {}", self.name), e)
+        let error = Error::io(format!("{action} {}", self.name), e);
+        if error.errno() == Some(libc::EIO) {
+            return error
+                .with_hint("the data directory's disk may be failing: check `dmesg`, and replace the disk");
+        }
+        error
     }
 }

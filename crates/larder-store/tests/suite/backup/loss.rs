@@ -5,7 +5,7 @@ use crate::log::fixture::{noise, put};
 use larder_core::{Error, ErrorKind, Timestamp};
 use larder_store::ChunkStore;
 use larder_store::log::backup::{AcceptedLoss, RestoreMode, TrustedTime, has_backup, salvage};
-use larder_store::log::{IoTrace, LogStore};
+use larder_store::log::{IoOperation, IoTrace, LogStore};
 use larder_testkit::backup_loss::{Damage, ServerState, check_each_object};
 use larder_testkit::objects::{MemoryObjects, Method};
 use parking_lot::Mutex;
@@ -88,6 +88,22 @@ fn offloading_uploads_lost_objects_again_first() {
         assert!(offload(&store) > 0 && !is_damaged(&store));
         assert_eq!((files(&store), machine.backed_up_files()), (drive.clone(), drive));
     }
+}
+
+#[test]
+fn read_errors_point_to_the_disk_and_leave_no_gap_in_the_backup() {
+    let mut machine = Machine::new();
+    let trace = Arc::new(IoTrace::default());
+    machine.deps.trace = Some(trace.clone());
+    let store = machine.open();
+    let drive = fill(&store, 0..14);
+    trace.fail(IoOperation::Read, 0, u64::MAX, libc::EIO);
+    backup(&store).tick().expect_err("the log is unreadable");
+    let error = backup(&store).status().error.expect("the status shows the error");
+    assert!(error.contains("disk may be failing"), "{error}");
+    trace.clear_faults();
+    flush(&store);
+    assert_eq!(machine.backed_up_files(), drive);
 }
 
 #[test]
