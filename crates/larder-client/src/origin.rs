@@ -228,7 +228,10 @@ impl Origin for HttpOrigin {
         if !(1..=folders.len()).contains(&response.done) {
             return Err(self.invalid_response("a wrong number of folders"));
         }
-        let mut tree = TreePage { done: response.done, folders: Vec::new() };
+        let mut tree = TreePage { done: response.done, ..TreePage::default() };
+        for id in &response.damaged {
+            tree.damaged.push(NodeId(parse_number(id)?));
+        }
         for folder in response.folders {
             tree.folders.push((NodeId(parse_number(&folder.id)?), self.decode_page(&folder.page, None)?));
         }

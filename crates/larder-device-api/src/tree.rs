@@ -89,7 +89,7 @@ pub(crate) async fn subtrees(
 /// Lists up to `limit` entries breadth first, so that a large subtree which the device excludes cannot crowd
 /// out the folders that it has requested.
 fn list_subtrees(drive: &Drive, roots: &[NodeId], mut limit: usize) -> Result<WireTreePage> {
-    let mut tree = WireTreePage { done: 0, folders: Vec::new() };
+    let mut tree = WireTreePage { done: 0, folders: Vec::new(), damaged: Vec::new() };
     let mut listed = Listed::default();
     // A folder comes up twice if it is below another requested folder, or is moved during the request.
     let mut seen = HashSet::new();
@@ -110,7 +110,8 @@ fn list_subtrees(drive: &Drive, roots: &[NodeId], mut limit: usize) -> Result<Wi
             }
             Err(error) => match error.kind() {
                 // One folder must not fail the others. The device gets the error when it lists that folder.
-                ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::Corrupt => {}
+                ErrorKind::NotFound | ErrorKind::NotADirectory => {}
+                ErrorKind::Corrupt => tree.damaged.push(id.to_string()),
                 _ => return Err(error),
             },
         }

@@ -43,6 +43,9 @@ pub struct WireTreePage {
     pub done: usize,
     /// The listed folders, in breadth-first order.
     pub folders: Vec<WireTreeFolder>,
+    /// The ids of the folders that exist but could not be listed, as decimal strings.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub damaged: Vec<String>,
 }
 
 /// One folder in a [`WireTreePage`].

@@ -40,6 +40,8 @@ pub struct TreePage {
     pub done: usize,
     /// Folders with the first page of their entries, in breadth-first order.
     pub folders: Vec<(NodeId, FolderPage)>,
+    /// The folders that were left out because they are damaged, rather than missing.
+    pub damaged: Vec<NodeId>,
 }
 
 /// A change on the server. It carries the resulting state, so applying it twice or late is harmless.

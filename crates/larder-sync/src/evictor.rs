@@ -262,8 +262,7 @@ impl EvictionTask {
     /// of files after a restore. On a full disk, first waits a while for the other job to finish.
     fn free_space(&self, reason: EvictionReason, protected_set: &ProtectedSet) -> Result<bool> {
         let is_full = matches!(reason, EvictionReason::DiskFull { .. });
-        // A full disk is the exception, because the recovery needs some space too.
-        if !is_full && self.drive.catalog().outbox().is_some_and(|outbox| outbox.is_recovering()) {
+        if !self.may_evict(reason) {
             self.capacity.finish_eviction(None);
             return Ok(false);
         }
@@ -279,7 +278,7 @@ impl EvictionTask {
         };
         let before = self.store.log_bytes()?;
         let target = self.capacity.target(reason, before);
-        let mut evicted = self.evict(target, protected_set)?;
+        let mut evicted = self.evict(reason, target, protected_set)?;
         let goal_bytes = if is_full { target.log_bytes } else { self.capacity.limit_bytes() };
         let needs_more_space = || {
             let available_bytes = self.store.available_bytes()?.unwrap_or(u64::MAX);
@@ -292,10 +291,10 @@ impl EvictionTask {
         // file that is being fetched is allowed to push the cache over its limit, so during a fetch, history
         // is purged only if the disk is full.
         let may_purge_history = is_full || protected_set.fetching_count == 0;
-        while may_purge_history && age_ns > 0 && needs_more_space()? && !self.capacity.is_shut_down() {
+        while may_purge_history && age_ns > 0 && needs_more_space()? && self.may_evict(reason) {
             age_ns = if age_ns > MIN_HISTORY_NS { age_ns / HISTORY_DIVISOR } else { 0 };
             if self.drive.retention().purge_history_older_than(age_ns)?.count > 0 {
-                evicted = self.evict(target, protected_set)?;
+                evicted = self.evict(reason, target, protected_set)?;
             }
         }
         let log_bytes = self.store.log_bytes()?;
@@ -303,11 +302,23 @@ impl EvictionTask {
         // If nothing could be evicted, all remaining chunks have to stay, regardless of the estimate.
         let is_stuck = evicted.gc.chunks == 0 && evicted.gc.segments == 0;
         self.capacity.finish_eviction(Some(if is_stuck { log_bytes } else { evicted.remaining_bytes }));
-        Ok(true)
+        Ok(self.may_evict(reason))
     }
 
-    fn evict(&self, target: EvictionTarget, protected_set: &ProtectedSet) -> Result<EvictionStats> {
-        let should_continue = || !self.capacity.is_shut_down();
+    /// Returns false after a shutdown, and while files are being recovered after a restore. A full disk cannot
+    /// wait for the recovery, because the recovery needs some space too.
+    fn may_evict(&self, reason: EvictionReason) -> bool {
+        let is_recovering = self.drive.catalog().outbox().is_some_and(|outbox| outbox.is_recovering());
+        !self.capacity.is_shut_down() && (!is_recovering || matches!(reason, EvictionReason::DiskFull { .. }))
+    }
+
+    fn evict(
+        &self,
+        reason: EvictionReason,
+        target: EvictionTarget,
+        protected_set: &ProtectedSet,
+    ) -> Result<EvictionStats> {
+        let should_continue = || self.may_evict(reason);
         let mark_protected = |live: log::MarkFn<'_>| self.mark_protected(protected_set, live);
         let evicted = check_readable(self.store.evict(
             target,

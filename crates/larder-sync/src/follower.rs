@@ -216,8 +216,8 @@ pub fn catch_up(deps: &SyncDeps) -> Result<()> {
             Err(error) if error.kind() == ErrorKind::Conflict => {
                 tracing::info!(%error, "reconciling everything");
                 if mirror.was_server_restored()? {
-                    mirror.is_recovering.store(true, Ordering::Relaxed);
                     recover_lost_files(deps)?;
+                    mirror.is_recovering.store(false, Ordering::Relaxed);
                     mirror.discard_reconcile_progress()?;
                 }
                 let mut unlinked = HashSet::new();

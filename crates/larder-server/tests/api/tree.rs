@@ -249,6 +249,19 @@ fn subtrees_are_listed_breadth_first_up_to_the_limit() {
 }
 
 #[test]
+fn subtrees_tell_damaged_folders_from_missing_ones() {
+    let world = World::new();
+    let ann = world.device("ann");
+    // Fail each read in turn, until the fault gets past authentication.
+    let response = (0..20).find_map(|passes| {
+        world.faults.fail(StoreCall::Read, passes, 1, ErrorKind::Corrupt);
+        let response = world.post(&ann, "/tree", "application/json", br#"{"folders":["1","999"]}"#);
+        (response.status == 200).then(|| response.json())
+    });
+    assert_eq!(response, Some(json!({ "done": 2, "folders": [], "damaged": ["1"] })));
+}
+
+#[test]
 fn requests_and_responses_for_subtrees_are_bounded() {
     let world = World::new();
     let ann = world.device("ann");

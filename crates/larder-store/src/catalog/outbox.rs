@@ -20,8 +20,8 @@ pub trait Outbox {
     /// `Conflict` if changes may be missing, or if this device still has to do a full reconciliation.
     fn verify_acknowledged(&self) -> Result<()>;
 
-    /// Returns true if this device has noticed that the server was restored from a backup, and has not caught
-    /// up yet. Until then, the cache may hold the only copy of files that are not in the outbox.
+    /// Returns true if this device has noticed that the server was restored from a backup, and has not yet
+    /// queued the files that the server has lost. The cache may hold their only copy.
     fn is_recovering(&self) -> bool;
 
     /// Asks the server whether it can restore deleted files of this project.

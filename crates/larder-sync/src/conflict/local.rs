@@ -1,7 +1,8 @@
 //! Looks up nodes and names in the local catalog, and picks names for conflict copies. Outbox stage: claimed
 //! → rewritten.
 
-use larder_core::{Error, ErrorKind, Name, Node, NodeId, NodeWithXattrs, Result, existing};
+use crate::mirror::none_if_gone;
+use larder_core::{Error, Name, Node, NodeId, NodeWithXattrs, Result, existing};
 use larder_store::catalog::{Catalog, Location, MAX_CREATE_XATTRS_BYTES, entries};
 use std::collections::HashSet;
 
@@ -55,12 +56,12 @@ pub(super) fn unused_sibling_name(
 
 /// Returns the local state of a node; `None` if it is unknown here.
 pub(super) fn local_node(catalog: &dyn Catalog, id: NodeId) -> Result<Option<Node>> {
-    none_if_not_found(catalog.node(id))
+    none_if_gone(catalog.node(id))
 }
 
 /// Returns the node that a name refers to locally, or `None` if the name is unused.
 pub(super) fn local_entry(catalog: &dyn Catalog, at: &Location) -> Result<Option<Node>> {
-    none_if_not_found(catalog.lookup(at.0, &at.1))
+    none_if_gone(catalog.lookup(at.0, &at.1))
 }
 
 /// Returns a node with as many of its extended attributes as fit in one step. The rewrite sends the rest.
@@ -92,12 +93,4 @@ pub(super) fn last_known_path(catalog: &dyn Catalog, folder: NodeId) -> Result<V
     }
     names.reverse();
     Ok(names)
-}
-
-fn none_if_not_found(found: Result<Node>) -> Result<Option<Node>> {
-    match found {
-        Ok(node) => Ok(Some(node)),
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
-        Err(error) => Err(error),
-    }
 }

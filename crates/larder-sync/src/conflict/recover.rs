@@ -410,7 +410,7 @@ fn written_content(step: &OutboxStep, id: NodeId) -> Option<(ManifestRoot, Times
     }
 }
 
-/// Returns the path of `name` in the folder that `folders` lead to.
+/// Joins `folders` and `name` into an absolute path.
 pub(super) fn path(folders: &[Name], name: &Name) -> String {
     folders.iter().chain([name]).map(|name| format!("/{name}")).collect()
 }

@@ -9,6 +9,7 @@
 
 use super::{local, recover};
 use crate::SyncDeps;
+use crate::mirror::none_if_gone;
 use larder_core::{ChunkId, ErrorKind, ManifestRoot, Name, Node, NodeId, Result};
 use larder_device_proto::{FolderPage, MAX_MISSING_QUERY_IDS, MAX_TREE_FOLDERS};
 use larder_store::Lease;
@@ -94,7 +95,8 @@ impl Scan<'_> {
     fn search(&mut self, folder: NodeId) -> Result<()> {
         let mut after = None;
         loop {
-            let page = self.deps.mirror.local().list(folder, after.as_ref(), PAGE_SIZE)?;
+            let page = self.deps.mirror.local().list(folder, after.as_ref(), PAGE_SIZE);
+            let page = none_if_gone(page)?.unwrap_or_default();
             self.read_outbox()?;
             let Some(last_name) = page.last().map(|entry| entry.name.clone()) else { return Ok(()) };
             let mut files = Vec::new();
@@ -143,14 +145,14 @@ impl Scan<'_> {
                 let path = recover::path(&local::last_known_path(mirror.local(), folder)?, &file.name);
                 tracing::warn!(
                     path,
-                    "cannot recover a file that the server has lost: only part of it is cached"
+                    "cannot recover a file that the server has lost: the cached copy is incomplete or unreadable"
                 );
             }
             if !complete.is_empty() {
                 let target = self.recovery_folder.clone();
                 self.recovered +=
                     mirror.recover_copies(folder, &complete, target, &self.unsent, drive.now())?;
-                // A folder that is searched again must not be copied again.
+                // Record the new copies, so that a second search of this folder does not duplicate them.
                 self.read_outbox()?;
             }
         }
@@ -189,11 +191,9 @@ impl Scan<'_> {
         let (mut first_pages, later_pages): (Vec<_>, Vec<_>) =
             batch.iter_mut().partition(|cached| cached.after.is_none());
         while !first_pages.is_empty() {
-            let folders: Vec<NodeId> = first_pages.iter().map(|cached| cached.folder).collect();
-            let tree = self.deps.origin.tree(&folders)?;
-            let pages: HashMap<NodeId, FolderPage> = tree.folders.into_iter().collect();
-            for cached in first_pages.drain(..tree.done) {
-                self.drop_listed(cached, pages.get(&cached.folder).cloned())?;
+            let pages = self.deps.mirror.fetch_first_pages(first_pages.iter().map(|cached| cached.folder))?;
+            for (cached, (_, page)) in first_pages.drain(..pages.len()).zip(pages) {
+                self.drop_listed(cached, page)?;
             }
         }
         for cached in later_pages {
@@ -235,7 +235,10 @@ impl Scan<'_> {
 /// Keeps a file with a damaged or oversized manifest from blocking the recovery of all others.
 fn none_if_unreadable<T>(outcome: Result<T>) -> Result<Option<T>> {
     match outcome {
-        Err(error) if matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::Unsupported) => Ok(None),
+        Err(error) if matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::Unsupported) => {
+            tracing::warn!(%error, "cannot read the manifest of a cached file");
+            Ok(None)
+        }
         outcome => outcome.map(Some),
     }
 }

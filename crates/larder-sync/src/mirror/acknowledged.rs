@@ -13,6 +13,7 @@ use crate::outbox::keys;
 use larder_core::{Cursor, Error, ErrorCode, ErrorKind, Result};
 use larder_store::Op;
 use larder_store::catalog::RawTable;
+use std::sync::atomic::Ordering;
 
 /// Length in bytes of the cursor prefix that changes with each server start. See
 /// `crates/larder-device-proto/PROTOCOL.md` § Conventions.
@@ -64,8 +65,8 @@ impl Mirror {
         Ok(())
     }
 
-    /// Asks the server whether it has lost changes that this mirror contains. A restore does not count once
-    /// the mirror has started to reconcile with the restored state.
+    /// Asks the server whether it has lost changes that this mirror contains, and pauses eviction if so. A
+    /// restore does not count once the mirror has started to reconcile with the restored state.
     ///
     /// # Errors
     /// Any error from the index, or from the server unless it merely rejects a cursor.
@@ -79,7 +80,10 @@ impl Mirror {
         let acknowledged = acknowledged.filter(|cursor| progress.acknowledged.as_ref() != Some(&cursor.0));
         for cursor in [followed].into_iter().chain(acknowledged) {
             match self.origin.changes(&cursor, 1) {
-                Err(error) if error.code() == ErrorCode::ServerRestored => return Ok(true),
+                Err(error) if error.code() == ErrorCode::ServerRestored => {
+                    self.is_recovering.store(true, Ordering::Relaxed);
+                    return Ok(true);
+                }
                 Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Invalid) => {}
                 response => drop(response?),
             }

@@ -28,3 +28,4 @@ mod update;
 
 pub use catalog::Mirror;
 pub use exchange::MirrorPush;
+pub(crate) use reconcile::none_if_gone;

@@ -15,7 +15,6 @@ use super::update::{ServerUpdate, cursor_record};
 use crate::outbox::{KnownEntries, ReconcileMarker, finish_reconcile, keys, mark_stale};
 use larder_core::{Cursor, ErrorKind, Name, NodeId, Result};
 use larder_device_proto::{FolderPage, MAX_TREE_FOLDERS, RemoteChange};
-use larder_drive::is_in_tree;
 use larder_store::catalog::{CatalogChange, Durability, Op, RawTable, records};
 use std::collections::{HashMap, VecDeque};
 
@@ -132,24 +131,17 @@ impl Mirror {
         let _request_guard = self.server_request_lock.lock();
         let after = progress.last_name.take().filter(|_| progress.folder == Some(first.0));
         let after = after.map(Name::new).transpose()?;
-        let mut batch = vec![first];
-        let mut pages = HashMap::new();
-        if after.is_none() {
-            batch = folders.iter().copied().take(MAX_TREE_FOLDERS).collect();
-            let tree = self.origin.tree(&batch)?;
-            batch.truncate(tree.done);
-            pages.extend(tree.folders);
-        }
+        let batch = match &after {
+            Some(after) => vec![(first, self.fetch_page(first, Some(after))?)],
+            None => self.fetch_first_pages(folders.iter().copied())?,
+        };
         let mut is_restore_ruled_out = false;
-        for folder in batch {
-            let mut page = pages.remove(&folder);
-            // The server leaves out both missing and damaged folders. The reason does not matter for a folder
-            // that has been removed along with one of its ancestors.
-            if page.is_none() && (after.is_some() || is_in_tree(self.local(), folder)?) {
-                page = self.fetch_page(folder, after.as_ref())?;
-                is_restore_ruled_out = false;
-            }
-            let diff = page.map(|page| self.compare_page(folder, after.as_ref(), page)).transpose()?;
+        for (folder, page) in batch {
+            // The folder may be gone on either side.
+            let diff = match page {
+                Some(page) => none_if_gone(self.compare_page(folder, after.as_ref(), page))?,
+                None => None,
+            };
             if !is_restore_ruled_out && diff.as_ref().is_some_and(|diff| diff.replaces_files) {
                 self.check_recovered()?;
                 is_restore_ruled_out = true;
@@ -163,12 +155,29 @@ impl Mirror {
         Ok(false)
     }
 
+    /// Fetches the first pages of as many `folders` as fit in one response, which is at least one. The page is
+    /// `None` if the server does not have the folder.
+    ///
+    /// # Errors
+    /// `Corrupt` if the first folder is damaged, or any other error from the server.
+    pub(crate) fn fetch_first_pages(
+        &self,
+        folders: impl Iterator<Item = NodeId>,
+    ) -> Result<Vec<(NodeId, Option<FolderPage>)>> {
+        let folders: Vec<NodeId> = folders.take(MAX_TREE_FOLDERS).collect();
+        let tree = self.origin.tree(&folders)?;
+        if tree.damaged.contains(&folders[0]) {
+            // Listing the folder on its own returns the details.
+            return Ok(vec![(folders[0], self.fetch_page(folders[0], None)?)]);
+        }
+        let pages: HashMap<NodeId, FolderPage> = tree.folders.into_iter().collect();
+        let intact = folders.iter().take(tree.done).take_while(|folder| !tree.damaged.contains(folder));
+        Ok(intact.map(|folder| (*folder, pages.get(folder).cloned())).collect())
+    }
+
     /// Fetches the page of names that follow `after`. Returns `None` if the server does not have `folder`.
     pub(crate) fn fetch_page(&self, folder: NodeId, after: Option<&Name>) -> Result<Option<FolderPage>> {
-        match self.origin.entries(folder, after, PAGE_SIZE) {
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
-            page => page.map(Some),
-        }
+        none_if_gone(self.origin.entries(folder, after, PAGE_SIZE))
     }
 
     /// Stores a compared page of `folder`, and advances `progress` past it. If the mirror has already listed
@@ -231,5 +240,13 @@ impl Mirror {
             mark_stale(txn, NodeId::ROOT)?;
             progress.marker.map_or(Ok(()), |marker| finish_reconcile(txn, marker))
         })
+    }
+}
+
+/// Returns `None` if a lookup or listing failed because the node or its folder does not exist.
+pub(crate) fn none_if_gone<T>(outcome: Result<T>) -> Result<Option<T>> {
+    match outcome {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        outcome => outcome.map(Some),
     }
 }

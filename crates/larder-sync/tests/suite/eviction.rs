@@ -1,17 +1,15 @@
 //! Tests when a device's evictor runs.
 
-use crate::salvage::Device;
+use crate::restored_server::interrupted_recovery;
 use bytes::Bytes;
-use larder_core::{ChunkId, NodeId, NodeKind, Timestamp};
+use larder_core::{ChunkId, Timestamp};
 use larder_drive::maintenance::Maintenance;
 use larder_drive::{Clock, Drive, DriveDeps, DriveSettings};
 use larder_store::log::{self, IoOperation, IoTrace, LogStore};
 use larder_store::{Capacity, CapacityStore, ChunkStore, KvCatalog, Projects};
 use larder_sync::catch_up;
 use larder_sync::evictor::Evictor;
-use larder_testkit::Server;
 use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -77,14 +75,7 @@ fn the_log_shrinks_after_the_last_fetch_has_exceeded_the_limit() {
 
 #[test]
 fn nothing_is_evicted_while_files_are_recovered_after_a_restore() {
-    let server = Server::new();
-    let deps = Device::new(&server, &Arc::default()).deps;
-    *server.lost_cursor.lock() = deps.mirror.cursor().ok();
-    server.create(NodeId::ROOT, "advances the feed", NodeKind::Folder);
-    *server.after_listing.lock() =
-        Some(Box::new(|server| server.is_unreachable.store(true, Ordering::Relaxed)));
-    catch_up(&deps).expect_err("the connection is lost during the recovery");
-
+    let deps = interrupted_recovery();
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let settings = log::LogSettings { segment_bytes: 1 << 20, is_cache: true, ..Default::default() };
     let jobs = Maintenance { drive: deps.drive.clone(), ..open_mirror(folder.path(), settings, None) };
@@ -98,7 +89,6 @@ fn nothing_is_evicted_while_files_are_recovered_after_a_restore() {
     }
     assert!(jobs.store.log_bytes().expect("the length is known") > 81 * (64 << 10));
 
-    server.is_unreachable.store(false, Ordering::Relaxed);
     catch_up(&deps).expect("the device catches up");
     wait_until_within_limit(&jobs.store);
 }

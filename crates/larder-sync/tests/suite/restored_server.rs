@@ -6,7 +6,7 @@ use larder_store::catalog::{Attrs, CatalogFeed, PAGE_SIZE, Replace, entries};
 use larder_store::memory::MemoryChunks;
 use larder_store::{Catalog, ChunkStore, Durability, Op};
 use larder_sync::conflict::conflicts_below;
-use larder_sync::{StepOutcome, catch_up};
+use larder_sync::{StepOutcome, SyncDeps, catch_up};
 use larder_testkit::{Request, Server};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -74,6 +74,19 @@ impl World {
             assert!(root.extents.iter().all(|extent| self.server.chunks.has(&extent.id)), "{path}");
         }
     }
+}
+
+/// Returns a device that has noticed a restore, but has not recovered its file yet.
+pub(crate) fn interrupted_recovery() -> SyncDeps {
+    let world = World::new();
+    world.store("", "new");
+    world.create(ROOT, "file", "new");
+    world.begin_restore();
+    world.server.remove(ROOT, "file");
+    *world.server.damaged_folder.lock() = Some(ROOT);
+    catch_up(&world.device.deps).expect_err("the search fails");
+    *world.server.damaged_folder.lock() = None;
+    world.device.deps
 }
 
 fn name(text: &str) -> Name {
@@ -200,6 +213,7 @@ fn a_restore_is_noticed_in_the_middle_of_a_reconciliation() {
     world.begin_restore();
     *world.server.expired_cursor.lock() = world.server.lost_cursor.lock().take();
     world.server.create(ROOT, "advances the feed", NodeKind::Folder);
+    world.server.tree_page_entries.store(2, Ordering::Relaxed);
     *world.server.after_listing.lock() =
         Some(Box::new(|server| server.is_unreachable.store(true, Ordering::Relaxed)));
     catch_up(&world.device.deps).expect_err("the server fails after listing the root");

@@ -55,6 +55,8 @@ pub struct Server {
     pub after_listing: Mutex<Option<ServerHook>>,
     /// Runs once, between applying changes and reading their result.
     pub after_push: Mutex<Option<ServerHook>>,
+    /// A folder that cannot be listed.
+    pub damaged_folder: Mutex<Option<NodeId>>,
     /// Nodes that another client has locked.
     pub locked: Mutex<Vec<NodeId>>,
     /// Decides which requests fail. If `None`, no request fails.
@@ -98,6 +100,7 @@ impl Server {
             time: AtomicU64::new(1),
             request_count: AtomicUsize::new(0),
             tree_page_entries: AtomicUsize::new(8),
+            damaged_folder: Mutex::default(),
             after_listing: Mutex::default(),
             after_push: Mutex::default(),
             locked: Mutex::default(),
@@ -166,6 +169,9 @@ impl Server {
     }
 
     fn page(&self, folder: NodeId, after: Option<&Name>, limit: usize) -> Result<FolderPage> {
+        if *self.damaged_folder.lock() == Some(folder) {
+            return Err(Error::corrupt("the folder is damaged"));
+        }
         let mut listed = self.catalog.list(folder, after, limit + 1)?;
         let more = listed.len() > limit;
         listed.truncate(limit);
@@ -262,6 +268,9 @@ impl Origin for Server {
             && let Some(folder) = queue.pop_front()
         {
             tree.done = folders.len().min(tree.done + 1);
+            if *self.damaged_folder.lock() == Some(folder) {
+                tree.damaged.push(folder);
+            }
             let Ok(page) = self.page(folder, None, limit) else { continue };
             limit -= page.entries.len();
             let nodes = page.entries.iter().map(|(_, entry)| &entry.node);

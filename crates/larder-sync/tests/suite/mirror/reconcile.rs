@@ -3,7 +3,7 @@
 
 use super::device::Device;
 use super::{ROOT, name};
-use larder_core::{NodeId, NodeKind};
+use larder_core::{ErrorKind, NodeId, NodeKind};
 use larder_store::Op;
 use larder_testkit::Server;
 use std::sync::Arc;
@@ -103,5 +103,17 @@ fn reconciling_lists_many_folders_per_request() {
     device.settle();
     let requests = server.request_count() - before;
     assert!(requests < FOLDERS / 2, "{requests} requests");
+    assert!(device.mirror.local().lookup(last_folder, &name("gone")).is_err());
+}
+
+#[test]
+fn a_damaged_folder_is_not_mistaken_for_a_missing_one() {
+    let (server, device, last_folder) = device_needing_reconcile();
+    server.tree_page_entries.store(4096, Ordering::Relaxed);
+    *server.damaged_folder.lock() = Some(last_folder);
+    let error = device.mirror.reconcile(|_| ()).expect_err("the folder cannot be listed");
+    assert_eq!(error.kind(), ErrorKind::Corrupt);
+    *server.damaged_folder.lock() = None;
+    device.mirror.reconcile(|_| ()).expect("the comparison resumes");
     assert!(device.mirror.local().lookup(last_folder, &name("gone")).is_err());
 }
