@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { once } from "node:events";
-import { readFile, writeFile } from "node:fs/promises";
+import { readFile, readdir, writeFile } from "node:fs/promises";
 import { createServer, request } from "node:http";
 import { join } from "node:path";
 import { after, afterEach, before, test } from "node:test";
@@ -63,6 +63,34 @@ test("a guest browses photos, and downloads one or several", async () => {
   await link(page, "Notes.md").click();
   await page.getByRole("heading", { name: "Kitchen" }).waitFor();
   assertNoFaults(page);
+});
+
+test("members and guests learn that a preview failed because of the server", async () => {
+  const names = ["film.mp4", "letter.txt", "photo.jpg", "scan.pdf", "song.mp3"];
+  // The content has several chunks, and only the last one will be damaged.
+  const content = randomBytes(1 << 20);
+  await server.send("MKCOL", "/dav/home/Damaged");
+  for (const name of names) await server.put(`Damaged/${name}`, content);
+  await server.restart(async () => {
+    const segment = join(
+      server.data,
+      "segments",
+      (await readdir(join(server.data, "segments"))).findLast(Number),
+    );
+    const bytes = await readFile(segment);
+    bytes[bytes.indexOf(content.subarray(-16)) + 15] ^= 1;
+    await writeFile(segment, bytes);
+  });
+  const member = await browser.open(`${server.url}/p/home/Damaged`);
+  await logIn(member, anna);
+  for (const page of [member, await openLink({ path: "Damaged" })]) {
+    for (const name of names) {
+      await link(page, name).click();
+      await page.getByRole("dialog", { name }).getByText("damaged on the server").waitFor();
+      await closeWithEscape(page);
+    }
+  }
+  await server.send("DELETE", "/dav/home/Damaged");
 });
 
 test("a guest's URL opens a file that is far down the list", async () => {

@@ -6,7 +6,7 @@ use crate::request_line::RequestLine;
 use crate::xml_writer::XmlWriter;
 use http::header::{self, HeaderName, HeaderValue};
 use http::{Method, Response, StatusCode, Uri};
-use larder_core::{Error, ErrorKind};
+use larder_core::{Error, ErrorCode, ErrorKind};
 
 /// The minimum Retry-After value in seconds. An error can ask for a longer wait.
 const MIN_RETRY_AFTER_S: u64 = 5;
@@ -15,6 +15,8 @@ const MIN_RETRY_AFTER_S: u64 = 5;
 #[derive(Debug)]
 pub(crate) struct Failure {
     status: StatusCode,
+    /// The code of the underlying error. It becomes a response extension, for use in problem documents.
+    code: Option<ErrorCode>,
     /// The precondition or postcondition code. Source: RFC 4918 § 16.
     condition: Option<&'static str>,
     /// The URL path of the resource that `condition` is about.
@@ -44,6 +46,7 @@ impl Failure {
     pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Self {
         Self {
             status,
+            code: None,
             condition: None,
             href: None,
             message: message.into(),
@@ -119,6 +122,9 @@ impl Failure {
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
             response.extensions_mut().insert(Reason(self.message.clone()));
         }
+        if let Some(code) = self.code {
+            response.extensions_mut().insert(code);
+        }
         let headers = response.headers_mut();
         headers.extend(self.headers.into_iter().map(|(name, value)| (Some(name), value)));
         if self.status == StatusCode::NOT_MODIFIED {
@@ -170,7 +176,8 @@ impl From<Error> for Failure {
         let cause = status.is_server_error().then(|| format!("{error}{hint}"));
         let message = if cause.is_some() { format!("{}{hint}", error.message()) } else { error.to_string() };
         let is_expected = error.is_hosted_elsewhere() || error.is_over_quota();
-        let failure = Failure { cause, is_expected, ..Failure::new(status, message) };
+        let failure =
+            Failure { code: Some(error.code()), cause, is_expected, ..Failure::new(status, message) };
         match status {
             StatusCode::PRECONDITION_FAILED => failure.concurrent_change(),
             StatusCode::LOCKED => failure.condition("D:lock-token-submitted"),

@@ -18,6 +18,8 @@ const META: &str = "meta";
 const THUMB: &str = "thumb=";
 /// The media type of metadata responses.
 const JSON: &str = "application/json";
+/// The media type of error responses. Source: RFC 9457 § 3.
+pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
 /// A relative reference to a folder's metadata: the same path with a different query. See RFC 3986 § 5.2.2.
 const METADATA_LOCATION: HeaderValue = HeaderValue::from_static("?meta");
 
@@ -37,7 +39,7 @@ pub(crate) fn rewrite_request<B>(request: &mut Request<B>) -> bool {
 fn dav_url<B>(request: &Request<B>) -> Option<Uri> {
     let path = request.uri().path().strip_prefix("/api/projects/")?;
     let (project, file) = path.split_once("/files/")?;
-    let wants_metadata = is_flag_set_or_invalid(request.uri(), META) || accepts_json(request.headers());
+    let wants_metadata = is_flag_set_or_invalid(request.uri(), META) || accepts(request.headers(), JSON);
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     if !is_read || wants_metadata || project.contains('/') {
         return None;
@@ -50,30 +52,31 @@ fn dav_url<B>(request: &Request<B>) -> Option<Uri> {
     format!("/dav/{project}/{file}{query}").parse::<PathAndQuery>().ok().map(Uri::from)
 }
 
-fn accepts_json(headers: &HeaderMap) -> bool {
+/// Returns true if the Accept header lists `media_type` explicitly.
+pub(crate) fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
     let values = headers.get_all(header::ACCEPT).into_iter().filter_map(|value| value.to_str().ok());
     let media = |value: &str| value.split(';').next().unwrap_or_default().trim().to_owned();
-    values.flat_map(|value| value.split(',')).any(|value| media(value).eq_ignore_ascii_case(JSON))
+    values.flat_map(|value| value.split(',')).any(|value| media(value).eq_ignore_ascii_case(media_type))
 }
 
 /// Adapts a WebDAV response to the REST API. Errors become problem documents. A folder has no content, so its
 /// response becomes a redirect to the metadata.
 pub(crate) fn adapt_response(response: Response) -> Response {
-    let status = response.status();
-    if status.is_client_error() || status.is_server_error() {
-        return problem(response);
-    }
     // Only a file's response has an Accept-Ranges header, so a response without one is for a folder.
-    if status == StatusCode::OK && !response.headers().contains_key(header::ACCEPT_RANGES) {
+    if response.status() == StatusCode::OK && !response.headers().contains_key(header::ACCEPT_RANGES) {
         return (StatusCode::SEE_OTHER, [(header::LOCATION, METADATA_LOCATION)]).into_response();
     }
-    response
+    error_as_problem(response)
 }
 
 /// Replaces an error's body with a problem document. The headers are kept, because they say how to log in or
-/// when to retry.
-fn problem(response: Response) -> Response {
+/// when to retry. Other responses are returned unchanged.
+pub(crate) fn error_as_problem(response: Response) -> Response {
+    if response.status() < StatusCode::BAD_REQUEST {
+        return response;
+    }
     let (mut parts, _) = response.into_parts();
+    let code = parts.extensions.get::<ErrorCode>().copied();
     let (kind, message) = match parts.status.as_u16() {
         401 => (ErrorKind::Denied, "log in first"),
         403 => (ErrorKind::Denied, "this user may not read the file"),
@@ -82,6 +85,7 @@ fn problem(response: Response) -> Response {
         416 => (ErrorKind::Invalid, "the file has no such range"),
         429 => (ErrorKind::RateLimited, "too many requests"),
         503 => (ErrorKind::Unavailable, "the server is busy"),
+        500 if code == Some(ErrorCode::Corrupt) => (ErrorKind::Corrupt, "the file is damaged"),
         500..=599 => (ErrorKind::Internal, "the file cannot be read"),
         _ => (ErrorKind::Invalid, "invalid request"),
     };
@@ -90,7 +94,7 @@ fn problem(response: Response) -> Response {
     let problem = WireProblem {
         hint: None,
         kind: kind.as_str().to_owned(),
-        code: ErrorCode::from(kind).as_str().to_owned(),
+        code: code.unwrap_or(kind.into()).as_str().to_owned(),
         params: None,
         status: parts.status.as_u16(),
         title: parts.status.canonical_reason().unwrap_or_default().to_owned(),
@@ -100,7 +104,7 @@ fn problem(response: Response) -> Response {
     };
     let text = serde_json::to_vec(&problem).expect("plain values serialize to JSON");
     parts.headers.remove(header::CONTENT_LENGTH);
-    parts.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+    parts.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON));
     Response::from_parts(parts, Body::from(text))
 }
 

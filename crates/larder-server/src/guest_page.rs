@@ -3,6 +3,7 @@
 //! Handlers always produce the plain page, so that both forms have the same status. A browser gets the app in
 //! its place, and the app's HTML sends browsers without scripts back to the plain page.
 
+use crate::file_content::{PROBLEM_JSON, accepts, error_as_problem};
 use crate::proxy::base_path::BasePath;
 use crate::web_app;
 use axum::response::{IntoResponse, Response};
@@ -15,8 +16,12 @@ const FALLBACK: &str = "<meta http-equiv=\"refresh\" content=\"0; url=?plain\">\
 
 /// The form of a page that a client gets.
 pub(crate) enum GuestPage {
-    App { base_path: String },
+    App {
+        base_path: String,
+    },
     Plain,
+    /// The app is fetching a file, and needs errors as problem documents in order to translate them.
+    Content,
 }
 
 impl GuestPage {
@@ -25,6 +30,8 @@ impl GuestPage {
         let wants_plain = request.uri().query().is_some_and(|query| query.starts_with("plain"));
         if request.method().is_safe() && names_html(request.headers(), header::ACCEPT) && !wants_plain {
             Self::App { base_path: BasePath::from_request(request.extensions()).to_owned() }
+        } else if accepts(request.headers(), PROBLEM_JSON) {
+            Self::Content
         } else {
             Self::Plain
         }
@@ -32,6 +39,9 @@ impl GuestPage {
 
     /// Converts a plain page to this form. Other responses, including shared HTML files, are left unchanged.
     pub(crate) fn render(self, mut response: Response) -> Response {
+        if let Self::Content = self {
+            return error_as_problem(response);
+        }
         let headers = response.headers();
         if !names_html(headers, header::CONTENT_TYPE) || headers.contains_key(header::CONTENT_DISPOSITION) {
             return response;

@@ -6,6 +6,7 @@ mod direct;
 mod mounted;
 
 use crate::support::clock::MachineClock;
+use crate::support::http::Client;
 use crate::support::process::signal;
 use crate::support::rates::{MIB, Transfer};
 use crate::support::server::{LineProcess, Server, TestEnv};
@@ -129,6 +130,16 @@ fn members_read_a_published_folder_from_its_owner() {
     let rejected = get_offline_file().expect("the server responds");
     let reason = rejected.text();
     assert!(rejected.header("retry-after").is_some() && reason.contains("last seen"), "{reason}");
+
+    // Guests learn nothing about the device.
+    let created = server_env.json(&["share", "create", "home/shared"], 60);
+    let (_, secret) = created["link"].as_str().and_then(|url| url.split_once("/s/")).expect("it is a link");
+    let path = format!("/s/{}/later", secret.trim_end_matches('/'));
+    for accept in ["*/*", "application/problem+json"] {
+        let response = Client::anonymous(server.address()).send("GET", &path, &[("Accept", accept)], b"");
+        let reason = response.expect("the server responds").text();
+        assert!(reason.contains("temporarily unavailable") && !reason.contains("last seen"), "{reason}");
+    }
 
     // When the owner comes back, no file is read and hashed again.
     let _publisher = sharing.publish();

@@ -88,10 +88,29 @@ export function contentUrl(project: string, path: string, query?: FileQuery): st
   return buildUrl(FILE_PATH, { params: { project, path }, query });
 }
 
+/** Makes a share link report errors with their codes, as the rest of the API does. */
+const ACCEPT_CONTENT = "*/*, application/problem+json";
+
 /** Downloads a file's content. Handles errors like `api`. */
 export async function fetchContent(project: string, path: string, query?: FileQuery): Promise<Uint8Array> {
-  const response = await send("GET", contentUrl(project, path, query), { headers: { Accept: "*/*" } });
-  return new Uint8Array(await response.arrayBuffer());
+  const url = contentUrl(project, path, query);
+  const response = await send("GET", url, { headers: { Accept: ACCEPT_CONTENT } });
+  try {
+    return new Uint8Array(await response.arrayBuffer());
+  } catch {
+    // A response that is cut off does not say why.
+    await checkContent(url);
+    throw Problem.from(503);
+  }
+}
+
+/**
+ * Throws a `Problem` if the server cannot send the first or the last byte at a non-empty file's `contentUrl`.
+ * Videos, PDFs and archives cannot be opened without both ends.
+ */
+export async function checkContent(url: string): Promise<void> {
+  for (const range of ["bytes=0-0", "bytes=-1"])
+    await send("GET", url, { headers: { Accept: ACCEPT_CONTENT, Range: range } });
 }
 
 async function requestJson(method: string, path: string, request: Request): Promise<unknown> {

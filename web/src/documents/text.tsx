@@ -16,12 +16,13 @@ import { fetchContent } from "../api/client";
 import type { Entry } from "../api/types";
 import type { FolderParams } from "../files/folder";
 import { displayName } from "../files/paths";
-import { attempt, showToast } from "../components/toasts";
+import { showError, showToast } from "../components/toasts";
 import { me } from "../session/session";
 import { openFile } from "../viewer/open-file";
 import { featureTexts } from "../i18n";
 import { createDraft, hashOf } from "./draft";
 import { decodeText, type PlainText } from "./plain-text";
+import { Spinner } from "./spinner";
 import { personName } from "../people/names";
 import "./text.css";
 
@@ -50,17 +51,22 @@ export default function Text(props: TextProps) {
   const [isSource, setSource] = createSignal(!isMarkdown || size === 0);
   /** `null` for a binary file. */
   const [plain, setPlain] = createSignal<PlainText | null>();
+  const [loadError, setLoadError] = createSignal<string>();
   const draft = createDraft({ project, path, replaces: [] }, openFile);
   const canEdit = () => props.canWrite && Boolean(plain()?.serialize);
   let generation = 0;
   let textarea: HTMLTextAreaElement | undefined;
 
-  const load = () =>
-    attempt(async () => {
-      const current = ++generation;
+  async function load() {
+    const current = ++generation;
+    try {
       const bytes = await fetchContent(project, path, { at });
       if (current === generation && draft.acceptRemote(hashOf(bytes))) setPlain(decodeText(bytes) ?? null);
-    });
+    } catch (error) {
+      if (plain() === undefined) setLoadError((error as Error).message);
+      else showError(error);
+    }
+  }
   createEffect(on(() => props.file, load));
   onCleanup(draft.close);
   // Preload the upload client, which cannot be fetched once the connection is lost.
@@ -102,6 +108,14 @@ export default function Text(props: TextProps) {
     if (size === 0 || isMarkdown) onMount(() => element.focus());
   }
 
+  const placeholder = () => (
+    <Show when={loadError()} fallback={<Spinner />}>
+      <p class="card" role="alert">
+        {loadError()}
+      </p>
+    </Show>
+  );
+
   const field = () => (
     <textarea
       ref={bindTextarea}
@@ -114,7 +128,7 @@ export default function Text(props: TextProps) {
   );
 
   return (
-    <Show when={plain()} fallback={<Show when={plain() === null}>{props.fallback}</Show>}>
+    <Show when={plain()} fallback={plain() === null ? props.fallback : placeholder()}>
       <div class="document">
         <div class="row wrap">
           <p class="grow" classList={{ "small muted": draft.lockHolder() === undefined }} role="status">

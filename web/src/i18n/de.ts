@@ -206,6 +206,7 @@ export const core: CoreTexts = {
           : `Der Platz reicht nicht${max ? ` (erlaubt sind ${formatSize(max)})` : ""}. Lösche Dateien oder bitte um mehr Platz.`,
       "rate-limited": "Zu viele Versuche. Versuche es später noch einmal.",
       unavailable: "Das ist gerade nicht erreichbar. Versuche es später noch einmal.",
+      corrupt: "Diese Daten sind auf dem Server beschädigt. Informiere die Person, die ihn betreibt.",
       "invalid-credentials": "Name oder Passwort ist falsch.",
       "password-length": ({ min, max }) => `Ein Passwort braucht ${min} bis ${max} Zeichen.`,
       "second-factor-wrong": "Dieser Code ist falsch. Gib den nächsten ein.",

@@ -210,6 +210,7 @@ export const core = {
           : `Not enough space${max ? ` (the limit is ${formatSize(max)})` : ""}. Delete files, or ask for more space.`,
       "rate-limited": "Too many attempts. Try again later.",
       unavailable: "This is not available right now. Try again later.",
+      corrupt: "This data is damaged on the server. Tell the person who runs the server.",
       "invalid-credentials": "Wrong name or password.",
       "password-length": ({ min, max }: ProblemParams) => `A password needs ${min} to ${max} characters.`,
       "second-factor-wrong": "This code is wrong. Enter the next one.",

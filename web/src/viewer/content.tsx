@@ -1,7 +1,7 @@
 // Previews a file's content, if the browser can display it.
 
-import { Match, Show, Suspense, Switch, createSignal, lazy, untrack, type JSX } from "solid-js";
-import { contentUrl } from "../api/client";
+import { Match, Show, Suspense, Switch, createSignal, lazy, onMount, untrack, type JSX } from "solid-js";
+import { checkContent, contentUrl } from "../api/client";
 import type { Entry } from "../api/types";
 import type { FolderParams } from "../files/folder";
 import { iconOf, kindOf } from "../files/kinds";
@@ -47,9 +47,9 @@ interface ContentProps {
 export function FileContent(props: ContentProps) {
   const url = () => contentUrl(props.folder.project, props.file.path, { at: props.folder.at });
   const kind = () => kindOf(props.file);
-  const card = () => <FileCard file={props.file} url={url()} />;
+  const card = () => <FailedPreview file={props.file} url={url()} />;
   return (
-    <Switch fallback={card()}>
+    <Switch fallback={<FileCard file={props.file} url={url()} />}>
       <Match when={isText(props.file)}>
         <Text folder={props.folder} file={props.file} canWrite={props.canWrite} fallback={card()} />
       </Match>
@@ -69,17 +69,11 @@ export function FileContent(props: ContentProps) {
           file={props.file}
           url={url()}
           poster={thumbnailUrl({ folder: props.folder, entry: props.file, size: 1024 })}
-          fallback={
-            <FileCard file={props.file} url={url()}>
-              <p>{texts().unsupportedVideo}</p>
-            </FileCard>
-          }
+          fallback={<FailedPreview file={props.file} url={url()} unsupported={texts().unsupportedVideo} />}
         />
       </Match>
       <Match when={kind() === "audio"}>
-        <FileCard file={props.file} url={url()}>
-          <audio src={url()} controls preload="metadata" aria-label={props.file.name} />
-        </FileCard>
+        <AudioView file={props.file} url={url()} />
       </Match>
     </Switch>
   );
@@ -100,7 +94,7 @@ function ImageView(props: ContentProps & { url: string }) {
   const thumbnail = () => thumbnailUrl({ folder: props.folder, entry: props.file, size: 1024 });
   return (
     // Few browsers can display HEIC, in which case the thumbnail stays.
-    <Show when={!isBroken() || hasPreview()} fallback={<FileCard file={props.file} url={props.url} />}>
+    <Show when={!isBroken() || hasPreview()} fallback={<FailedPreview file={props.file} url={props.url} />}>
       <div class="image-view" classList={{ large: isLarge() ?? true }} {...zoom.handlers}>
         <Show when={!isLoaded() && isLarge() === undefined}>
           <Spinner />
@@ -129,6 +123,44 @@ function ImageView(props: ContentProps & { url: string }) {
         </Show>
       </div>
     </Show>
+  );
+}
+
+function AudioView(props: { file: Entry; url: string }) {
+  const [isBroken, setBroken] = createSignal(false);
+  return (
+    <Show when={!isBroken()} fallback={<FailedPreview {...props} />}>
+      <FileCard {...props}>
+        <audio
+          src={props.url}
+          controls
+          preload="metadata"
+          aria-label={props.file.name}
+          onError={() => setBroken(true)}
+        />
+      </FileCard>
+    </Show>
+  );
+}
+
+/**
+ * Explains why a preview failed. Browsers report a failed download just like an unsupported format, so this
+ * checks whether the server can send the file before it blames the format.
+ */
+function FailedPreview(props: { file: Entry; url: string; unsupported?: string }) {
+  const [reason, setReason] = createSignal<string>();
+  onMount(async () => {
+    try {
+      if (props.file.size > 0) await checkContent(props.url);
+      setReason(props.unsupported ?? texts().noPreview);
+    } catch (error) {
+      setReason((error as Error).message);
+    }
+  });
+  return (
+    <FileCard file={props.file} url={props.url}>
+      <p role="status">{reason()}</p>
+    </FileCard>
   );
 }
 

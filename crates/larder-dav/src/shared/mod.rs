@@ -13,7 +13,7 @@ pub use uploads::{DropFolder, FilePublisher, UploadMeter};
 use crate::archive::{self, RequestedArchive};
 use crate::body::Body;
 use crate::call::DavCall;
-use crate::failure::Failure;
+use crate::failure::{Failure, Reason};
 use crate::methods::folder_page::{self, PageAudience};
 use crate::methods::{get, options};
 use crate::path::{DavProject, FinalSymlink, FoundNode, ParsedUrl, Resolved};
@@ -112,6 +112,7 @@ impl ShareService {
             if response.status() == StatusCode::SERVICE_UNAVAILABLE {
                 // The real reason may reveal the name of the host device and when it was last used.
                 *response.body_mut() = Body::whole(UNAVAILABLE_MESSAGE.into());
+                response.extensions_mut().insert(Reason(UNAVAILABLE_MESSAGE.trim_end().to_owned()));
             }
             larder_http::pages::harden_shared_file(response.headers_mut());
             response
