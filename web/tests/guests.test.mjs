@@ -1,7 +1,7 @@
 // Share links and invitations, as people without an account use them.
 
 import assert from "node:assert/strict";
-import { randomBytes } from "node:crypto";
+import { createHash, randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { readFile, readdir, writeFile } from "node:fs/promises";
 import { createServer, request } from "node:http";
@@ -68,14 +68,14 @@ test("a guest browses photos, and downloads one or several", async () => {
 test("members and guests learn that a preview failed because of the server", async () => {
   const names = ["film.mp4", "letter.txt", "photo.jpg", "scan.pdf", "song.mp3"];
   // The content has several chunks, and only the last one will be damaged.
-  const content = randomBytes(1 << 20);
+  const content = createHash("shake256", { outputLength: 1 << 20 }).digest();
   await server.send("MKCOL", "/dav/home/Damaged");
   for (const name of names) await server.put(`Damaged/${name}`, content);
   await server.restart(async () => {
+    const segments = join(server.data, "segments");
     const segment = join(
-      server.data,
-      "segments",
-      (await readdir(join(server.data, "segments"))).findLast(Number),
+      segments,
+      (await readdir(segments)).findLast((name) => /^\d+$/.test(name)),
     );
     const bytes = await readFile(segment);
     bytes[bytes.indexOf(content.subarray(-16)) + 15] ^= 1;
