@@ -208,6 +208,7 @@ pub fn catch_up(deps: &SyncDeps) -> Result<()> {
         match mirror.follow(CHANGES_PER_COMMIT) {
             Ok((_, more)) => {
                 if !more {
+                    // A concurrent request may have reported the restore again after the recovery.
                     mirror.is_recovering.store(false, Ordering::Relaxed);
                     drive.quota().set_server_space(mirror.space());
                     return Ok(());

@@ -145,7 +145,7 @@ impl Scan<'_> {
                 let path = recover::path(&local::last_known_path(mirror.local(), folder)?, &file.name);
                 tracing::warn!(
                     path,
-                    "cannot recover a file that the server has lost: the cached copy is incomplete or unreadable"
+                    "cannot recover a lost file: the cached copy is incomplete or unreadable"
                 );
             }
             if !complete.is_empty() {

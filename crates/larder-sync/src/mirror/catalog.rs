@@ -40,8 +40,8 @@ pub(super) struct PageDiff {
     pub changes: Vec<RemoteChange>,
     /// How much of the folder is known once the changes are stored.
     pub coverage: KnownEntries,
-    /// True if the changes remove or overwrite anything, in which case [`Mirror::check_recovered`] must succeed
-    /// before they are stored.
+    /// True if the changes remove or overwrite anything, in which case [`Mirror::check_recovered`] must
+    /// succeed before they are stored.
     pub replaces_files: bool,
 }
 

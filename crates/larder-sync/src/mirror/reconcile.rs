@@ -155,8 +155,8 @@ impl Mirror {
         Ok(false)
     }
 
-    /// Fetches the first pages of as many `folders` as fit in one response, which is at least one. The page is
-    /// `None` if the server does not have the folder.
+    /// Fetches the first pages of as many `folders` as fit in one response, which is at least one. A page is
+    /// `None` if the server does not have the folder. `folders` must not be empty.
     ///
     /// # Errors
     /// `Corrupt` if the first folder is damaged, or any other error from the server.
