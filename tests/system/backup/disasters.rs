@@ -9,12 +9,14 @@ use crate::support::{process, skip};
 use larder_testkit::Random;
 use larder_testkit::bucket::{Bucket, S3Server};
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::process::Command;
 
 /// The first cell of each row, and the test that covers the row.
-const ROWS: [(&str, fn()); 10] = [
+const ROWS: [(&str, fn()); 11] = [
     ("The machine or disk fails", restore::restore_keeps_users_links_and_devices),
     ("Data on the disk is corrupted", faults::disk_corruption_is_repaired_from_the_backup),
+    ("The disk cannot read a block that is not backed up yet", backup_continues_on_a_clone_of_a_failing_disk),
     ("The bucket is unreachable", faults::server_works_while_the_bucket_is_unreachable),
     ("Objects are damaged or missing", faults::lost_objects_are_reported_and_do_not_trap_the_drive),
     ("The bucket is lost", drive_moves_on_from_a_lost_bucket),
@@ -31,6 +33,50 @@ fn every_row_of_the_table_has_a_test() {
     let table = guide.lines().skip_while(|line| !line.starts_with("| Event |")).skip(2);
     let events: Vec<_> = table.map_while(|line| line.split('|').nth(1)).map(str::trim).collect();
     assert_eq!(events, ROWS.map(|(event, _)| event));
+}
+
+#[test]
+fn backup_continues_on_a_clone_of_a_failing_disk() {
+    const BLOCK_BYTES: u64 = 4096;
+    let mut random = Random::seeded();
+    let files = ["first.jpg", "second.jpg", "third.jpg", "fourth.jpg"].map(|name| (name, random.bytes(MIB)));
+    let (bucket, _) = bucket_in_memory();
+    let url = bucket.url("home");
+    let home = backup_env(&["--backup", &url]);
+    let server = home.start();
+    backup(&home, "run");
+    bucket.kill();
+    for (name, content) in &files {
+        put(&mut server.client(), name, content);
+    }
+    server.stop();
+
+    // On a new disk, ddrescue leaves zeros in place of the blocks that it cannot read. The first block here
+    // holds only file content, and the second holds record headers and metadata.
+    for needle in [&files[0].1[10_000..10_032], b"second.jpg"] {
+        let (segment, offset) = faults::find_in_log(&home, needle);
+        let block_start = offset - offset % BLOCK_BYTES;
+        segment.write_all_at(&[0; BLOCK_BYTES as usize], block_start).expect("the block is written");
+    }
+    bucket.restart();
+    let server = home.start();
+    let scrubbed = home.run(&["admin", "scrub"], TIMEOUT_SECS);
+    assert!(scrubbed.stdout.contains("/first.jpg") && !scrubbed.stdout.contains("/fourth.jpg"), "{scrubbed}");
+    for (name, content) in &files {
+        if scrubbed.stdout.contains(name) {
+            put(&mut server.client(), name, content);
+        }
+    }
+    home.run(&["admin", "scrub"], TIMEOUT_SECS).ok();
+    backup(&home, "run");
+    server.kill();
+
+    let replacement = backup_env(&["--restore-from", &url, "--take-over"]);
+    let server = replacement.start();
+    for (name, content) in &files {
+        assert!(get(&mut server.client(), name) == *content, "{name}");
+    }
+    replacement.run(&["admin", "scrub"], TIMEOUT_SECS).ok();
 }
 
 #[test]

@@ -137,16 +137,21 @@ pub(super) fn server_works_while_the_bucket_is_unreachable() {
     server.stop();
 }
 
-/// Corrupts the log: finds the given bytes in a segment, and inverts the first of them.
-pub(super) fn damage(env: &TestEnv, needle: &[u8]) {
+/// Opens the segment that contains `needle` for writing, and returns it with the offset of `needle`.
+pub(super) fn find_in_log(env: &TestEnv, needle: &[u8]) -> (fs::File, u64) {
     let segments = fs::read_dir(env.data_dir().join("segments")).expect("there are segments").flatten();
     let found = segments.map(|entry| entry.path()).find_map(|path| {
         let start = memchr::memmem::find(&fs::read(&path).ok()?, needle)?;
         Some((path, start as u64))
     });
-    let (path, start) = found.expect("random bytes are stored verbatim");
-    let file = fs::File::options().write(true).open(path).expect("the segment opens");
-    file.write_all_at(&[!needle[0]], start).expect("the byte is written");
+    let (path, start) = found.expect("the bytes are stored verbatim");
+    (fs::File::options().write(true).open(path).expect("the segment opens"), start)
+}
+
+/// Corrupts the log: finds the given bytes in a segment, and inverts the first of them.
+pub(super) fn damage(env: &TestEnv, needle: &[u8]) {
+    let (segment, start) = find_in_log(env, needle);
+    segment.write_all_at(&[!needle[0]], start).expect("the byte is written");
 }
 
 #[test]
