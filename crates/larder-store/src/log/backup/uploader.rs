@@ -13,7 +13,7 @@ use crate::log::backup_format::manifest::{
     self, BackupEntry, BackupManifest, EndMark, EntryRange, PendingDeletion,
 };
 use crate::log::backup_format::primaries::{self, EpochMarker, MAX_DELTAS};
-use crate::log::backup_format::{RemoteLog, TailStore, in_parallel};
+use crate::log::backup_format::{RemoteLog, TailStore, ensure_segment_header, in_parallel};
 use crate::log::engine::Engine;
 use crate::log::format::position::LogPosition;
 use larder_core::{DAY_NS, Error, HOUR_NS, Result, SECOND_NS, Timestamp, stop};
@@ -557,6 +557,13 @@ impl Uploader {
         let position = limit.unwrap_or_else(|| self.uploadable_end());
         if position > engine.appender.durable_end() {
             engine.appender.wait_on_disk(position)?;
+        }
+        // If the disk has lost a segment's header, the backup could never bring it back, and every scrub
+        // would skip the segment.
+        for (number, range) in engine.segments.ranges(self.draft.uploaded_end()..position)? {
+            if range.start == 0 {
+                ensure_segment_header(engine.segments.format(), number, &*engine.segments.file(number)?)?;
+            }
         }
         let end_mark =
             context.end_mark(position)?.ok_or_else(|| Error::corrupt("the end of the log is missing"))?;

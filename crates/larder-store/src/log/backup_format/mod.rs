@@ -321,6 +321,11 @@ impl RemoteLog {
 /// Completes a segment whose parts have all been salvaged: syncs it, and gives it a header if it has none.
 pub(crate) fn finish_salvage(format: Format, number: u32, file: &DiskFile) -> Result<()> {
     file.sync()?;
+    ensure_segment_header(format, number, file)
+}
+
+/// Replaces a zeroed header of segment `number`, which would make the segment look fully offloaded.
+pub(crate) fn ensure_segment_header(format: Format, number: u32, file: &DiskFile) -> Result<()> {
     if file.read_at(0, HEADER_BYTES)?.iter().all(|byte| *byte == 0) {
         file.write_at(&mut [IoSlice::new(&format.encode_segment(number, 0))], 0)?;
         file.sync()?;
