@@ -216,8 +216,9 @@ impl DiskFile {
     fn io_error(&self, action: &str, e: io::Error) -> Error {
         let error = Error::io(format!("{action} {}", self.name), e);
         if error.errno() == Some(libc::EIO) {
-            return error
-                .with_hint("the data directory's disk may be failing: check `dmesg`, and replace the disk");
+            return error.with_hint(
+                "the data directory's disk may be failing: check `dmesg`, and clone the disk with `ddrescue`",
+            );
         }
         error
     }
