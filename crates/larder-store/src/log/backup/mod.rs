@@ -259,7 +259,9 @@ impl LogBackup {
         let now = (self.context.backup.now)();
         let engine = &self.context.engine;
         BackupStatus {
-            has_lost_chunks: engine.has_quarantined.load(Ordering::Acquire)
+            // A backup that is ahead of this log may still have the quarantined chunks.
+            has_lost_chunks: !engine.is_behind_backup.load(Ordering::Relaxed)
+                && engine.has_quarantined.load(Ordering::Acquire)
                 && engine.keys(&[slot::QUARANTINED], None, 1).is_ok_and(|keys| !keys.is_empty()),
             lag_ns: progress.unsent_since.map_or(0, |since| now.0.saturating_sub(since.0).max(0)),
             unsent_bytes: self.context.unsent_bytes(),

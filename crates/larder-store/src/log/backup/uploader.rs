@@ -558,8 +558,8 @@ impl Uploader {
         if position > engine.appender.durable_end() {
             engine.appender.wait_on_disk(position)?;
         }
-        // If the disk has lost a segment's header, the backup could never bring it back, and every scrub
-        // would skip the segment.
+        // Rewrite a zeroed header before uploading it. Otherwise the backup would store the zeros, and scrubs
+        // would skip the segment as offloaded.
         for (number, range) in engine.segments.ranges(self.draft.uploaded_end()..position)? {
             if range.start == 0 {
                 ensure_segment_header(engine.segments.format(), number, &*engine.segments.file(number)?)?;

@@ -1,6 +1,7 @@
 //! Losing any one disk block of the log costs only the data in that block, and a scrub reports the loss.
 
-use super::fixture::{Files, Machine, backup, files, flush, id, list_files, try_write};
+use super::fixture::{Files, Machine, backup, body, files, fill, flush, id, list_files, try_write};
+use crate::log::fixture::flip_bit;
 use larder_core::ErrorKind;
 use larder_store::ChunkStore;
 use larder_store::log::LogStore;
@@ -9,7 +10,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 const BLOCK_BYTES: u64 = 4096;
-/// The number of files that are in the backup. As many again are only on the disk.
+/// The number of files that are in the backup. The same number of files exist only on the disk.
 const BACKED_UP_FILES: u64 = 9;
 
 /// Returns a stopped machine with several segments of 3,000-byte files.
@@ -74,5 +75,24 @@ fn drive_recovers_from_each_zeroed_block() {
             assert_eq!(files(&restored), drive);
         }
     }
-    assert_eq!(conflicts, 2, "only damage to the last 4 KiB of the backup looks like a rollback");
+    assert_eq!(conflicts, 2, "only the blocks with the last 4 KiB that was backed up look like a rollback");
+}
+
+#[test]
+fn damage_that_looks_like_a_rollback_is_not_blamed_on_the_backup() {
+    let machine = Machine::new();
+    let store = machine.open();
+    flush(&store);
+    // A small file is uploaded as a delta, which repairs do not read.
+    let drive = fill(&store, 8..9);
+    flush(&store);
+    store.close().expect("the store closes");
+    drop(store);
+    flip_bit(&machine.folder, &body(8)[..32], 2000);
+
+    let store = machine.open();
+    assert_eq!(backup(&store).flush().expect_err("the log differs").kind(), ErrorKind::Conflict);
+    assert_eq!(store.scrub(&mut |_| ()).expect("the store is scrubbed").damaged, [id(8)]);
+    assert!(!backup(&store).status().has_lost_chunks);
+    assert_eq!(machine.backed_up_files(), drive);
 }
