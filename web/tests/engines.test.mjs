@@ -71,6 +71,15 @@ async function viewFiles(browser) {
   await browser.click("Close");
 }
 
+/** Runs in the page. Slows down the request that keeps the share dialog's switch disabled. */
+function delayLinkList() {
+  const { fetch } = window;
+  window.fetch = async (url, options) => {
+    if (String(url).includes("/api/shares")) await new Promise((resolve) => setTimeout(resolve, 1000));
+    return fetch(url, options);
+  };
+}
+
 /** Fills a new folder as a member, and returns a link to it. */
 async function shareFolder(browser, name) {
   await browser.open(`${server.url}/p/home`);
@@ -82,6 +91,7 @@ async function shareFolder(browser, name) {
   await browser.click(name);
   await browser.waitFor((wanted) => document.querySelector("main h1").innerText.includes(wanted), name);
   await upload(browser, FILES, name);
+  await browser.run(delayLinkList);
   await browser.click("Share");
   await browser.clickSelector("dialog[open] [role=switch]");
   const path = await browser.waitFor(() => document.body.innerText.match(/\/s\/\S{43}/)[0]);

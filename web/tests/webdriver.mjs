@@ -77,6 +77,28 @@ function instrument() {
   };
 }
 
+/**
+ * Runs in the page. Discards the next click unless it lands on `element`, and sets `isClickPending` until then.
+ * WebDriver clicks at a position, and reports success even if the element is disabled or has just moved.
+ */
+function expectClick(element) {
+  window.clickGuard?.abort();
+  window.clickGuard = new AbortController();
+  window.isClickPending = true;
+  function check(event) {
+    if (!event.isTrusted) return;
+    if (!element.contains(event.target)) {
+      event.preventDefault();
+      event.stopImmediatePropagation();
+    } else if (event.type === "click") {
+      window.isClickPending = false;
+      window.clickGuard.abort();
+    }
+  }
+  for (const type of ["pointerdown", "mousedown", "pointerup", "mouseup", "click"])
+    addEventListener(type, check, { capture: true, signal: window.clickGuard.signal });
+}
+
 /** Starts a browser, and calls `use` with it. The browser keeps its profile and downloads in `home`. */
 export async function withBrowser(engine, home, use) {
   const port = await freePort();
@@ -97,14 +119,23 @@ export async function withBrowser(engine, home, use) {
   }
   const run = (script, ...args) =>
     post("/execute/sync", { script: `return (${script})(...arguments)`, args });
-  // Finds the element again for each attempt, because the app may have replaced it.
-  const act = (action, find, query, body) =>
+  const select = (selector) => document.querySelector(selector);
+  const send = (element, action, body) => post(`/element/${Object.values(element)[0]}/${action}`, body);
+  // Both actions find the element again for each attempt, because the app may have replaced it.
+  const click = (find, query) =>
     until(query, async () => {
       const element = await run(find, query);
-      if (element) await post(`/element/${Object.values(element)[0]}/${action}`, body);
+      if (!element) return false;
+      await run(expectClick, element);
+      await send(element, "click");
+      return run(() => !window.isClickPending);
+    });
+  const type = (selector, text) =>
+    until(selector, async () => {
+      const element = await run(select, selector);
+      if (element) await send(element, "value", { text });
       return element;
     });
-  const select = (selector) => document.querySelector(selector);
   async function throwFaults() {
     const faults = await run(() => window.faults ?? []);
     if (faults.length > 0) throw new Error(`the page reported: ${faults.join(", ")}`);
@@ -119,9 +150,9 @@ export async function withBrowser(engine, home, use) {
     /** Waits until `script` returns a truthy value in the page, and returns that value. */
     waitFor: (script, ...args) => until(`${script} ${args}`, () => run(script, ...args)),
     waitForText: (text) => browser.waitFor((wanted) => document.body.innerText.includes(wanted), text),
-    click: (name) => act("click", controlNamed, name),
-    clickSelector: (selector) => act("click", select, selector),
-    type: (selector, text) => act("value", select, selector, { text }),
+    click: (name) => click(controlNamed, name),
+    clickSelector: (selector) => click(select, selector),
+    type,
     /** Chooses files in the picker that the app has opened. */
     pick: (paths) => browser.type("#picker", paths.join("\n")),
     deleteCookies: () => fetch(`${url}/cookie`, { method: "DELETE" }),
