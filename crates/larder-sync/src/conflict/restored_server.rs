@@ -186,18 +186,23 @@ impl Scan<'_> {
             && HostedContent::read(self.deps.mirror.local(), root)?.is_none())
     }
 
-    /// Removes the files whose content the server lists in the same folder.
+    /// Removes the files whose content the server lists in the same folder. A folder that is damaged on the
+    /// server counts as empty, so that its files are saved and the search can continue.
     fn drop_files_on_server(&self, batch: &mut [CachedFiles]) -> Result<()> {
         let (mut first_pages, later_pages): (Vec<_>, Vec<_>) =
             batch.iter_mut().partition(|cached| cached.after.is_none());
         while !first_pages.is_empty() {
-            let pages = self.deps.mirror.fetch_first_pages(first_pages.iter().map(|cached| cached.folder))?;
+            let folders = first_pages.iter().map(|cached| cached.folder);
+            let pages = match self.deps.mirror.fetch_first_pages(folders) {
+                Err(error) if error.kind() == ErrorKind::Corrupt => vec![(first_pages[0].folder, None)],
+                pages => pages?,
+            };
             for (cached, (_, page)) in first_pages.drain(..pages.len()).zip(pages) {
                 self.drop_listed(cached, page)?;
             }
         }
         for cached in later_pages {
-            self.drop_listed(cached, self.deps.mirror.fetch_page(cached.folder, cached.after.as_ref())?)?;
+            self.drop_listed(cached, self.fetch_page(cached.folder, cached.after.as_ref())?)?;
         }
         Ok(())
     }
@@ -212,10 +217,18 @@ impl Scan<'_> {
             if let Some(after) = next
                 && files.last().is_some_and(|last| after < last.name)
             {
-                page = self.deps.mirror.fetch_page(*folder, Some(&after))?;
+                page = self.fetch_page(*folder, Some(&after))?;
             }
         }
         Ok(())
+    }
+
+    /// Fetches the page of names that follow `after`. Returns `None` if `folder` is missing or damaged.
+    fn fetch_page(&self, folder: NodeId, after: Option<&Name>) -> Result<Option<FolderPage>> {
+        match self.deps.mirror.fetch_page(folder, after) {
+            Err(error) if error.kind() == ErrorKind::Corrupt => Ok(None),
+            page => page,
+        }
     }
 
     /// Returns the chunks of a file that are not cached, and adds all of the file's chunks to `lease`.

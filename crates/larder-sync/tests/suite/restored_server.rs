@@ -83,9 +83,12 @@ pub(crate) fn interrupted_recovery() -> SyncDeps {
     world.create(ROOT, "file", "new");
     world.begin_restore();
     world.server.remove(ROOT, "file");
-    *world.server.damaged_folder.lock() = Some(ROOT);
+    *world.server.fault.lock() = Some(Box::new(|request| match request {
+        Request::Names => Err(Error::unavailable("the connection was lost")),
+        _ => Ok(()),
+    }));
     catch_up(&world.device.deps).expect_err("the search fails");
-    *world.server.damaged_folder.lock() = None;
+    *world.server.fault.lock() = None;
     world.device.deps
 }
 
@@ -202,6 +205,28 @@ fn an_interrupted_recovery_copies_each_file_once() {
         world.assert_syncs_to(&[("/Recovered/a/file", "a"), ("/Recovered/b/file", "b")]);
     }
     assert!((4..20).contains(&interruptions), "each request has failed once: {interruptions}");
+}
+
+#[test]
+fn a_damaged_folder_on_the_server_blocks_neither_the_recovery_nor_uploads() {
+    let world = World::new();
+    world.store("", "a b offline");
+    let [damaged, intact] =
+        ["damaged", "intact"].map(|name| world.server.create(ROOT, name, NodeKind::Folder));
+    world.create(damaged, "file", "a");
+    world.create(intact, "file", "b");
+    world.begin_restore();
+    world.server.remove(intact, "file");
+    *world.server.damaged_folder.lock() = Some(damaged);
+    world.device.create("unsent", content("offline"));
+    catch_up(&world.device.deps).expect_err("the damaged folder cannot be reconciled");
+    world.device.push();
+    let stored = files(&world.server.catalog, ROOT, "");
+    for (path, text) in
+        [("/Recovered/damaged/file", "a"), ("/Recovered/intact/file", "b"), ("/unsent", "offline")]
+    {
+        assert_eq!(stored.get(path), Some(&content(text)), "{path}");
+    }
 }
 
 #[test]
