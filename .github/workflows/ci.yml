@@ -15,8 +15,8 @@ jobs:
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm
-      # The tests need FUSE, loop devices and namespaces.
-      options: --privileged --init --volume /dev:/dev
+      # The tests need FUSE, loop devices, namespaces and control groups.
+      options: --privileged --init --cgroupns=host --volume /dev:/dev
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/setup
