@@ -32,7 +32,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let service = service.clone();
         let response = hyper::service::service_fn(move |request| {
             let service = service.clone();
-            let user = User { name: "guest".to_owned(), role: Role::Editor, device: None };
+            let user = User { name: "guest".to_owned(), role: Role::Editor, may_star: true, device: None };
             async move { Ok::<_, std::convert::Infallible>(service.handle(request, user).await) }
         });
         tokio::spawn(

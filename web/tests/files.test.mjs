@@ -184,8 +184,10 @@ test("a viewer is offered no commands that the server would reject", async () =>
   const commands = await page.getByRole("menuitem").allInnerTexts();
   assert.deepEqual(
     commands.map((command) => command.split("\n")[0]),
-    ["Open", "Download", "Details and versions"],
+    ["Open", "Download", "Details and versions", "Add star"],
   );
+  await page.getByRole("menuitem", { name: "Add star" }).click();
+  await row(page, "read.txt").getByRole("img", { name: "Starred" }).waitFor();
   assert.equal(await page.getByRole("button", { name: "Add" }).count(), 0);
 });
 

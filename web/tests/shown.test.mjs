@@ -9,7 +9,7 @@ import { assertNoFaults, logIn, startBrowser } from "./browser.mjs";
 import { chooseFirstPassword } from "./household.mjs";
 import { startServer } from "./server.mjs";
 
-test("the owner of a shown folder can share and copy, but is offered no edits", async (t) => {
+test("the owner of a shown folder can share, star and copy, but is offered no edits", async (t) => {
   const disk = await mkdtemp(join(tmpdir(), "larder-shown-"));
   await mkdir(join(disk, "archive/Trip"), { recursive: true });
   await writeFile(join(disk, "archive/Trip/plan.txt"), "north");
@@ -25,8 +25,8 @@ test("the owner of a shown folder can share and copy, but is offered no edits", 
   await share.waitFor();
   const commands = await page.getByRole("menuitem").allInnerTexts();
   assert.deepEqual(
-    commands.map((text) => text.match(/\w+/)[0]),
-    ["Open", "Download", "Share", "Copy"],
+    commands.map((text) => text.match(/[\w ]+/)[0].trim()),
+    ["Open", "Download", "Share", "Add star", "Copy to"],
   );
   assert.equal(await button("Add").count(), 0);
   await page.getByText("Read-only").waitFor();

@@ -116,6 +116,12 @@ impl DavCall {
         }
     }
 
+    /// Returns true if the user may set favorites at the URL, which does not require write access.
+    pub(crate) fn may_star(&self) -> bool {
+        let is_present = self.service.drive.past_time().is_none();
+        self.user.may_star && is_present && matches!(self.url, ParsedUrl::InProject { .. })
+    }
+
     /// Returns the role of the user in the project of the request.
     pub(crate) fn role(&self) -> Role {
         self.service.role(&self.user)

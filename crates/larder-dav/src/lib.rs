@@ -37,7 +37,7 @@
 //! async fn get_notes(drive: Arc<Drive>, random: fn(&mut [u8])) -> http::Response<Body> {
 //!     // Serves the drive at `/dav/home`. New files belong to UID and GID 1000.
 //!     let service = DavService::new(drive, DavSettings::home(1000, 1000, random));
-//!     let user = User { name: "alice".to_owned(), role: Role::Editor, device: None };
+//!     let user = User { name: "alice".to_owned(), role: Role::Editor, may_star: true, device: None };
 //!     let body = http_body_util::Empty::<bytes::Bytes>::new();
 //!     let request = http::Request::get("/dav/home/notes.txt").body(body).unwrap();
 //!     service.handle(request, user).await
@@ -167,6 +167,8 @@ pub struct User {
     pub name: String,
     /// The user's role. The effective role is further limited by the role in each project.
     pub role: Role,
+    /// True if the user may set favorites, which even viewers can do unless their credentials are read-only.
+    pub may_star: bool,
     /// The name of the device or app password in use, which is recorded in the history.
     pub device: Option<String>,
 }

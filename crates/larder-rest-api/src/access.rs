@@ -97,6 +97,9 @@ impl AccessRule {
             AccessRule::SelfOr(_) => "Owners of the project, admins, and members acting on themselves.",
             AccessRule::Project(ProjectAction::Describe) => "Members of the project, and admins.",
             AccessRule::Project(ProjectAction::Read) => "Members of the project.",
+            AccessRule::Project(ProjectAction::Star) => {
+                "Members of the project. An app password needs the `write` scope."
+            }
             AccessRule::Project(ProjectAction::Write | ProjectAction::Share) => {
                 "Owners and editors of the project."
             }
@@ -152,7 +155,12 @@ impl AccessRule {
                 | AccessRule::AnyCredentials
                 | AccessRule::Participant
                 | AccessRule::RoomCreator
-                | AccessRule::Project(ProjectAction::Describe | ProjectAction::Read | ProjectAction::Write)
+                | AccessRule::Project(
+                    ProjectAction::Describe
+                        | ProjectAction::Read
+                        | ProjectAction::Star
+                        | ProjectAction::Write
+                )
         )
     }
 }

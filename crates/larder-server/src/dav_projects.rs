@@ -9,7 +9,7 @@ use larder_dav::{
     other_normalizations,
 };
 use larder_drive::Drive;
-use larder_services::{Caller, HOME, ProjectAction, ProjectHandle, Services};
+use larder_services::{Caller, HOME, ProjectAction, ProjectHandle, Scopes, Services};
 use std::sync::Arc;
 
 /// WebDAV for all projects.
@@ -257,7 +257,7 @@ impl DavProjects {
 }
 
 fn dav_user(caller: &Caller, role: Role) -> User {
-    User { name: caller.user.clone(), role, device: caller.device() }
+    User { name: caller.user.clone(), role, may_star: caller.scopes > Scopes::Read, device: caller.device() }
 }
 
 /// Returns the offset that is added to a project's node IDs to make them unique on this server. It is a hash,

@@ -94,8 +94,8 @@ impl Members {
         self.prepare_member(caller, project, new_member, Precondition::Any)
     }
 
-    /// Changes a member's role. A member who becomes a viewer loses their locks and favorites, because
-    /// viewers cannot remove them.
+    /// Changes a member's role. A member who becomes a viewer loses their locks, because viewers cannot
+    /// release them.
     ///
     /// # Errors
     /// `NotFound` if the user is not a member; errors from [`Members::set`] and the store.
@@ -112,7 +112,7 @@ impl Members {
             prepared.commit()
         })?;
         if member.role == Role::Viewer {
-            self.release_locks_and_favorites(member.project, &member.user)?;
+            self.drives.open(member.project)?.locks().release_all_for_user(&member.user)?;
         }
         Ok(member)
     }
@@ -352,7 +352,7 @@ impl Members {
         Ok(Some(ChangedMember { user, current }))
     }
 
-    /// Removes the locks and favorites of a user who has lost write access to a project.
+    /// Removes the locks and favorites of a user who has left a project.
     ///
     /// # Errors
     /// `NotFound` for an unknown project; store errors.

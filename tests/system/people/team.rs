@@ -105,6 +105,30 @@ fn only_members_can_see_a_project() {
 }
 
 #[test]
+fn a_viewer_can_set_favorites_but_no_other_property() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let password = add_user(&env, "vic");
+    add_project(&mut server.client(), "photos", &json!({ "user": "vic", "role": "viewer" }));
+    server.client().ok("PUT", "/dav/photos/f", &[], b"seen");
+    let token = env.json(&["access", "create", "backup", "--scope", "read"], TIMEOUT_S);
+    let reader = Client::new(server.address(), "admin", token["token"].as_str().expect("there is a token"));
+
+    let patch = |mut client: Client, path: &str, others: &str| {
+        let props = format!("<favorite xmlns='http://owncloud.org/ns'>1</favorite>{others}");
+        let body = format!("<propertyupdate xmlns='DAV:'><set><prop>{props}</prop></set></propertyupdate>");
+        client.send("PROPPATCH", path, &[], body.as_bytes()).expect("the server responds").status
+    };
+    let vic = || Client::new(server.address(), "vic", &password);
+    let starred = || vic().ok("GET", "/api/stars", &[], b"").json()["items"][0]["path"].clone();
+    assert_eq!(patch(reader, "/dav/photos/f", ""), 403, "the app password is read-only");
+    assert_eq!(patch(vic(), "/dav/photos/f", "<displayname>mine</displayname>"), 403);
+    assert!(starred().is_null());
+    assert_eq!(patch(vic(), "/remote.php/dav/files/vic/photos/f", ""), 207);
+    assert_eq!(starred(), "f");
+}
+
+#[test]
 fn every_frontend_rejects_writes_by_a_viewer() {
     if let Some(reason) = missing_requirement(true, &["fusermount3"]) {
         return skip(&reason);

@@ -116,6 +116,22 @@ fn small_files_are_downloaded_in_batches() {
 }
 
 #[test]
+fn stars_survive_edits_on_the_disk_and_restarts() {
+    let env = with_folder();
+    let server = start_and_scan(&env);
+    let notes = server.client().ok("GET", "/api/projects/photos/files/2019/notes?meta", &[], b"").json();
+    let id = notes["id"].as_str().expect("there is an ID");
+    server.client().ok("PUT", &format!("/api/projects/photos/stars/{id}"), &[], b"");
+    server.stop();
+
+    write(&env, "2019/notes.tmp", b"done");
+    fs::rename(env.path("photos/2019/notes.tmp"), env.path("photos/2019/notes")).expect("the file is saved");
+    let server = start_and_scan(&env);
+    assert_eq!(get(&server, NOTES), b"done");
+    assert_eq!(server.client().ok("GET", "/api/stars", &[], b"").json()["items"][0]["path"], "2019/notes");
+}
+
+#[test]
 fn even_owners_cannot_write() {
     let env = with_folder();
     let server = start_and_scan(&env);

@@ -1514,13 +1514,13 @@ export interface paths {
         get?: never;
         /**
          * Stars a file or folder. Stars are only visible to the caller.
-         * @description Owners and editors of the project.
+         * @description Members of the project. An app password needs the `write` scope.
          */
         put: operations["put_api_projects_project_stars_id"];
         post?: never;
         /**
          * Removes a star.
-         * @description Owners and editors of the project.
+         * @description Members of the project. An app password needs the `write` scope.
          */
         delete: operations["delete_api_projects_project_stars_id"];
         options?: never;

@@ -51,6 +51,9 @@ export function createCommands(context: CommandContext) {
     return context.canWrite() || (!!found?.in_place && found.role !== "viewer" && !folder.params().at);
   }
 
+  /** Stars are private, so every member can set them. Guests have no projects. */
+  const canStar = (entry: Entry) => !!findProject(projectOf(entry, project())) && !folder.params().at;
+
   const run = {
     addFiles: () => shownFolder() && choose(shownFolder()!, "files"),
     newFolder: () => openDialog((close) => <NewFolderDialog folder={folder.params()} onClose={close} />),
@@ -123,7 +126,6 @@ export function createCommands(context: CommandContext) {
     const toggle: Command = { name: star, icon: "star", run: () => run.star(entry) };
     const copy: Command = { name: texts().copy, icon: "copy", run: () => run.moveOrCopy("copy", entry) };
     const writeCommands: Command[] = [
-      ...(isSingle ? [toggle] : []),
       { name: texts().rename, icon: "pencil", key: "F2", run: () => context.rename(entry) },
       { name: texts().move, icon: "move", key: "M", run: () => run.moveOrCopy("rename", entry) },
       copy,
@@ -136,8 +138,9 @@ export function createCommands(context: CommandContext) {
     if (isSingle && context.showDetails && entry.type === "file")
       readCommands.push({ name: texts().details, icon: "details", key: "I", run: context.showDetails });
     const available = [...readCommands];
-    if (canShare(entry))
-      available.push(...(isSingle ? shareCommands : []), ...(context.canWrite() ? writeCommands : [copy]));
+    if (isSingle && canShare(entry)) available.push(...shareCommands);
+    if (isSingle && canStar(entry)) available.push(toggle);
+    if (canShare(entry)) available.push(...(context.canWrite() ? writeCommands : [copy]));
     return isSingle
       ? available
       : available.filter(({ name }) => name !== texts().open && name !== texts().rename);
@@ -151,7 +154,15 @@ export function createCommands(context: CommandContext) {
     { name: texts().newText, icon: "document", run: run.newText },
   ];
 
-  return { ...run, forEntry, addCommands, canShare, canWrite: context.canWrite, rename: context.rename };
+  return {
+    ...run,
+    forEntry,
+    addCommands,
+    canShare,
+    canStar,
+    canWrite: context.canWrite,
+    rename: context.rename,
+  };
 }
 
 /** Downloads a single file directly, and folders or multiple files as a zip archive. */

@@ -180,7 +180,7 @@ function FileButtons(props: ViewerProps & { file: Entry; onSelect: () => void; o
   const hasStar = () => isStarred(projectOf(props.file, props.folder.params().project), props.file);
   return (
     <>
-      <Show when={props.commands.canWrite()}>
+      <Show when={props.commands.canStar(props.file)}>
         <ToolbarButton name="star" isOn={hasStar()} onClick={() => props.commands.star(props.file)} />
       </Show>
       <Show when={props.commands.canShare(props.file)}>

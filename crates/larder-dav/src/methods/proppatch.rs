@@ -21,7 +21,23 @@ use std::sync::Arc;
 
 /// Handles PROPPATCH.
 pub(crate) async fn proppatch(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
-    call.check_writable()?;
+    let request = read_changes(&call, body).await;
+    let is_favorite = |change: &Change| matches!(change.action, Action::Favorite(_));
+    let only_stars = request.as_ref().is_ok_and(|(_, changes)| changes.iter().all(is_favorite));
+    if !(only_stars && call.may_star()) {
+        call.check_writable()?;
+    }
+    let (names, changes) = request?;
+    let queue = call.queue.clone();
+    // `retry_on_conflict` repeats the attempt if a concurrent commit changed the node.
+    let attempt = move || apply(&call, &names, &changes);
+    let response =
+        queue.call_checked(move || retry_on_conflict(Failure::is_concurrent_change, attempt)).await;
+    response.map(|body| multistatus::response(Body::whole(body)))
+}
+
+/// Parses the request body, which must list at least one change.
+async fn read_changes(call: &DavCall, body: Incoming) -> Result<(PropNames, Vec<Change>), Failure> {
     let body = read_xml_body(body).await?;
     let source = String::from_utf8(body).map_err(|_| Failure::bad_request("invalid XML: expected UTF-8"))?;
     let root = xml::parse(&source)?;
@@ -34,12 +50,7 @@ pub(crate) async fn proppatch(call: Arc<DavCall>, body: Incoming) -> Result<Resp
     if changes.is_empty() {
         return Err(Failure::bad_request("invalid XML: expected a property to set or remove"));
     }
-    let queue = call.queue.clone();
-    // `retry_on_conflict` repeats the attempt if a concurrent commit changed the node.
-    let attempt = move || apply(&call, &names, &changes);
-    let response =
-        queue.call_checked(move || retry_on_conflict(Failure::is_concurrent_change, attempt)).await;
-    response.map(|body| multistatus::response(Body::whole(body)))
+    Ok((names, changes))
 }
 
 /// A change of one property.

@@ -191,7 +191,7 @@ impl ShareService {
         let drives = [drive.clone()].into();
         let pool = self.pool.clone();
         let service = Service { drive, project: 0, drives, root: node.id, settings, pool };
-        let user = User { name: link_user_name(&id), role: Role::Viewer, device: None };
+        let user = User { name: link_user_name(&id), role: Role::Viewer, may_star: false, device: None };
         let mut call = DavCall::new(Arc::new(service), user, head)?.with_account_check(account_check);
         call.head.uri = uri;
         Ok(Arc::new(call))

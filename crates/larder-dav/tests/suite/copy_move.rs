@@ -234,7 +234,7 @@ fn copy_is_not_published_if_the_user_loses_access() {
     let account_check = AccountCheck::new(move || checks.fetch_add(1, Ordering::Relaxed) == 0);
     let request = Request::builder().method("COPY").uri("/dav/home/d").header("Destination", "/dav/home/new");
     let request = request.body(Full::<Bytes>::default()).expect("the request is valid");
-    let user = User { name: "ann".to_owned(), role: Role::Owner, device: None };
+    let user = User { name: "ann".to_owned(), role: Role::Owner, may_star: true, device: None };
     let runtime = tokio::runtime::Runtime::new().expect("the runtime starts");
     let response = runtime.block_on(service.handle_with_check(request, user, account_check));
     assert_eq!((response.status().as_u16(), server.get("/dav/home/new").status), (403, 404));

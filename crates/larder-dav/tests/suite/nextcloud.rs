@@ -112,7 +112,7 @@ fn change_during_a_listing_gives_the_folder_a_new_etag() {
     let request = Request::builder().method("PROPFIND").uri(format!("{FILES}/home")).header("Depth", "1");
     let request =
         request.body(Full::new(Bytes::from_static(PROPFIND_BODY.as_bytes()))).expect("the request is valid");
-    let user = User { name: "ann".to_owned(), role: Role::Owner, device: None };
+    let user = User { name: "ann".to_owned(), role: Role::Owner, may_star: true, device: None };
     let runtime = tokio::runtime::Runtime::new().expect("the runtime starts");
     let response = runtime.block_on(world.service.handle(request, user));
     // The listing has already passed this name, so the client will have to list the folder again.
@@ -179,7 +179,7 @@ fn publish(world: &World, headers: &[(&str, &str)]) -> u16 {
     let request = Request::put(format!("{FILES}/home/big"));
     let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
     let (head, ()) = request.body(()).expect("the request is valid").into_parts();
-    let user = User { name: "ann".to_owned(), role: Role::Owner, device: None };
+    let user = User { name: "ann".to_owned(), role: Role::Owner, may_star: true, device: None };
     let content = Box::new(|drive: &Arc<Drive>| {
         let mut upload = drive.upload();
         upload.write(b"Wikipedia")?;
@@ -237,7 +237,7 @@ fn abandoned_publish_does_not_overwrite_a_newer_file() {
             upload.finalize()
         });
         let request = Request::put(format!("{FILES}/home/f")).body(()).expect("the request is valid");
-        let user = User { name: "ann".to_owned(), role: Role::Owner, device: None };
+        let user = User { name: "ann".to_owned(), role: Role::Owner, may_star: true, device: None };
         let service = world.service.clone();
         let runtime = tokio::runtime::Runtime::new().expect("the runtime starts");
         let publication = runtime.spawn(async move {

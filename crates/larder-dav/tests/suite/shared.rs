@@ -206,7 +206,7 @@ fn members_can_download_folders_and_selections_as_archives() {
         Server::with_handler(server.drive.clone(), move |mut request| {
             let service = service.clone();
             request.extensions_mut().insert(RequestedArchive { selection: only.clone() });
-            let user = User { name: "vic".to_owned(), role: Role::Viewer, device: None };
+            let user = User { name: "vic".to_owned(), role: Role::Viewer, may_star: true, device: None };
             async move { service.handle(request, user).await }
         })
     };

@@ -239,7 +239,7 @@ pub(crate) fn starred(call: &ApiCall) -> HandlerResult {
 /// Stars or unstars a file or folder.
 fn set_starred(call: &ApiCall, is_starred: bool) -> HandlerResult {
     let caller = call.require_caller()?;
-    let handle = open_project(call, ProjectAction::Write)?;
+    let handle = open_project(call, ProjectAction::Star)?;
     let id = call.param("id");
     let node = id.parse().map_err(|_| Error::not_found(format!("there is no file with the ID {id}")))?;
     let node = handle.drive.node(NodeId(node))?.id;

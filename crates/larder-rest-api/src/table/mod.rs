@@ -30,7 +30,7 @@ use sync::SYNC_ENDPOINTS;
 
 const DESCRIBE: AccessRule = Project(ProjectAction::Describe);
 const READ: AccessRule = Project(ProjectAction::Read);
-const WRITE: AccessRule = Project(ProjectAction::Write);
+const STAR: AccessRule = Project(ProjectAction::Star);
 const MANAGE: AccessRule = Project(ProjectAction::Manage);
 const MANAGE_OR_SELF: AccessRule = SelfOr(ProjectAction::Manage);
 const SHARE: AccessRule = Project(ProjectAction::Share);
@@ -314,9 +314,9 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
     Endpoint::new("GET", "/api/stars", User, cross_project::starred)
         .summary("Lists the caller's starred files and folders across all projects.")
         .lists::<cross_project::PlacedEntry>(),
-    Endpoint::new("PUT", "/api/projects/{project}/stars/{id}", WRITE, cross_project::star)
+    Endpoint::new("PUT", "/api/projects/{project}/stars/{id}", STAR, cross_project::star)
         .summary("Stars a file or folder. Stars are only visible to the caller."),
-    Endpoint::new("DELETE", "/api/projects/{project}/stars/{id}", WRITE, cross_project::unstar)
+    Endpoint::new("DELETE", "/api/projects/{project}/stars/{id}", STAR, cross_project::unstar)
         .summary("Removes a star."),
     locks::ACQUIRE,
     locks::RELEASE,

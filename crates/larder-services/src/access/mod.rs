@@ -33,6 +33,8 @@ pub enum ProjectAction {
     Describe,
     /// Read files.
     Read,
+    /// Star and unstar files. Stars are private, so viewers may do this too.
+    Star,
     /// Change files.
     Write,
     /// Share files with non-members.
@@ -58,14 +60,17 @@ pub fn authorize(
     let is_admin = caller.server_role == ServerRole::Admin;
     let is_in_scope = caller.only_project.is_none_or(|only| only == project);
     // Admins see all projects, but not their files, unless they add themselves.
-    let is_about_files = matches!(action, ProjectAction::Read | ProjectAction::Write | ProjectAction::Share);
+    let is_about_files = matches!(
+        action,
+        ProjectAction::Read | ProjectAction::Star | ProjectAction::Write | ProjectAction::Share
+    );
     let is_visible = role.is_some() || (is_admin && !is_about_files);
     if !is_in_scope || !is_visible {
         return Err(unknown_project());
     }
     let scope = match action {
         ProjectAction::Describe | ProjectAction::Read => Scopes::Read,
-        ProjectAction::Write => Scopes::Write,
+        ProjectAction::Star | ProjectAction::Write => Scopes::Write,
         ProjectAction::Share | ProjectAction::Manage | ProjectAction::Administer => Scopes::Admin,
     };
     if caller.scopes < scope {
@@ -73,7 +78,7 @@ pub fn authorize(
             .with_hint("use a token with a broader scope"));
     }
     let (is_allowed, denial) = match action {
-        ProjectAction::Describe | ProjectAction::Read => (true, ""),
+        ProjectAction::Describe | ProjectAction::Read | ProjectAction::Star => (true, ""),
         ProjectAction::Write | ProjectAction::Share => {
             (role != Some(Role::Viewer), "this user has read-only access")
         }

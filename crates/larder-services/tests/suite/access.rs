@@ -42,6 +42,7 @@ fn permissions_match_the_table() {
     for (action, expected) in [
         (ProjectAction::Describe, [404, 404, 200, 200, 200, 200, 200, 200, 200, 200]),
         (ProjectAction::Read, [404, 404, 200, 200, 200, 404, 200, 200, 200, 404]),
+        (ProjectAction::Star, [404, 404, 200, 200, 200, 404, 200, 403, 200, 404]),
         (ProjectAction::Write, [404, 404, 403, 200, 200, 404, 403, 403, 200, 404]),
         (ProjectAction::Share, [404, 404, 403, 200, 200, 404, 403, 403, 403, 404]),
         (ProjectAction::Manage, [404, 404, 403, 403, 200, 200, 200, 403, 403, 403]),

@@ -10,6 +10,7 @@ use larder_services::{
     Caller, NewMember, NewToken, ProjectAction, ProjectChange, ServerRole, Services, UserChange,
     VisibleProject, retry,
 };
+use larder_store::Durability;
 use larder_testkit::faulty::StoreCall;
 
 fn roles(services: &Services, project: &str) -> Vec<(String, Role)> {
@@ -194,7 +195,7 @@ fn removed_or_demoted_member_loses_write_access_immediately() {
 }
 
 #[test]
-fn demotion_to_viewer_releases_locks() {
+fn demotion_to_viewer_releases_locks_and_keeps_stars() {
     let (services, _) = services();
     let [ann, ben] = users(&services, ["ann", "ben"]);
     let project = add_project(&services, &ann, "work").id;
@@ -206,12 +207,16 @@ fn demotion_to_viewer_releases_locks() {
         .drive;
     let root = NodeId::ROOT;
     let request = LockRequest { root, deep: true, shared: false, owner_xml: String::new(), timeout_s: 60 };
-    drive.locks().acquire(&Actor::new(Frontend::Dav, 0, 0, "ben"), request).expect("it is free");
+    let actor = Actor::new(Frontend::Dav, 0, 0, "ben");
+    drive.locks().acquire(&actor, request).expect("it is free");
+    let star = drive.favorites().set_ops("ben", root, true).expect("there is room");
+    drive.commit(&actor, Vec::new(), star, Durability::Process).expect("the star is stored");
     let locks = || drive.locks().covering(root).expect("the locks are readable").len();
     assert_eq!(locks(), 1);
     let viewer = NewMember { user: "ben".to_owned(), role: Role::Viewer };
     services.members().update_role(&ann, &project, &viewer).expect("owners are allowed");
     assert_eq!(locks(), 0);
+    assert_eq!(drive.favorites().list("ben").expect("the stars are readable"), [root]);
 }
 
 #[test]

@@ -31,7 +31,7 @@ fn history_request(world: &World, role: Role, method: &str, target: HistoryTarge
     let request = request.header("Destination", "/remote.php/dav/trashbin/ann/restore/x");
     let request =
         request.body(Full::new(Bytes::from_static(PROPFIND_BODY.as_bytes()))).expect("the request is valid");
-    let user = User { name: "ann".to_owned(), role, device: None };
+    let user = User { name: "ann".to_owned(), role, may_star: true, device: None };
     let service = world.service.for_history(target);
     let runtime = tokio::runtime::Runtime::new().expect("the runtime starts");
     runtime.block_on(async {

@@ -108,7 +108,7 @@ impl Server {
     pub fn with_service(service: DavService, drive: Arc<Drive>, role: Role) -> Self {
         Self::with_handler(drive, move |request| {
             let service = service.clone();
-            let user = User { name: "ann".to_owned(), role, device: None };
+            let user = User { name: "ann".to_owned(), role, may_star: true, device: None };
             async move { service.handle(request, user).await }
         })
     }

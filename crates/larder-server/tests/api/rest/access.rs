@@ -38,6 +38,7 @@ const MANAGE: Row = [401, 403, 403, 403, 403, 0, 0, 404, 0, 403, 0, 0];
 const RECENT_OWNER: Row = [401, 403, 403, 403, 403, 0, 0, 404, 403, 403, 403, 0];
 const SHARE: Row = [401, 403, 403, 403, 0, 0, 404, 404, 404, 404, 404, 404];
 const READ_FILES: Row = [401, 0, 0, 0, 0, 0, 404, 404, 404, 404, 404, 404];
+const STAR: Row = [401, 403, 0, 0, 0, 0, 404, 404, 404, 404, 404, 404];
 const WRITE_FILES: Row = [401, 403, 0, 403, 0, 0, 404, 404, 404, 404, 404, 404];
 /// Only the guests of a share link, who are tested in `guests`.
 const GUEST: Row = [401, 403, 403, 403, 403, 403, 403, 403, 403, 403, 403, 403];
@@ -121,8 +122,8 @@ const EXPECTED: &[(&str, Row)] = &[
     ("GET /api/recent", READ),
     ("GET /api/photos", READ),
     ("GET /api/stars", READ),
-    ("PUT /api/projects/{project}/stars/{id}", WRITE_FILES),
-    ("DELETE /api/projects/{project}/stars/{id}", WRITE_FILES),
+    ("PUT /api/projects/{project}/stars/{id}", STAR),
+    ("DELETE /api/projects/{project}/stars/{id}", STAR),
     ("PUT /api/projects/{project}/locks/{path}", WRITE_FILES),
     ("DELETE /api/projects/{project}/locks/{path}", WRITE_FILES),
     ("DELETE /api/projects/{project}/locks", [401, 403, 403, 403, 403, 0, 404, 404, 404, 403, 404, 404]),
