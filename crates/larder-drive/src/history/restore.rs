@@ -9,7 +9,7 @@ use super::rollback::{FolderPair, Origin};
 use super::states::RestorePoint;
 use super::tree::{Outcome, TreeRestore};
 use crate::{Actor, History};
-use larder_core::{DrivePath, Error, ErrorKind, Location, Node, NodeId, Result, Timestamp};
+use larder_core::{DrivePath, Error, ErrorKind, Location, Node, NodeId, Result, Timestamp, existing};
 use larder_store::Op;
 use larder_store::catalog::{Arrival, Deleted, PAGE_SIZE, Unlink, paginate};
 
@@ -325,6 +325,12 @@ impl History<'_> {
             RestorePoint::At(time) if is_deleted => (time, Origin::Undeleted),
             RestorePoint::At(time) => (time, Origin::Recreated),
             _ if is_deleted => {
+                // A device can remember a folder that its server has purged, or has lost in a restore.
+                if existing(self.catalog().list(folder.id, None, 1))?.is_none() {
+                    let error = Error::not_found(format!("the server no longer has the folder {path}"));
+                    return Err(error
+                        .with_hint("create the folder again; `larder conflicts` lists any recovered files"));
+                }
                 tree.restore_folder(folder.id, target, self.deletion_run(folder)?)?;
                 return Ok(folder.id);
             }

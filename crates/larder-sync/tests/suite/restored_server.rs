@@ -2,6 +2,7 @@
 
 use crate::salvage::Device;
 use larder_core::{ChunkId, DrivePath, Error, Manifest, ManifestRoot, Name, NodeId, NodeKind, Timestamp};
+use larder_drive::RestorePoint;
 use larder_store::catalog::{Attrs, CatalogFeed, PAGE_SIZE, Replace, entries};
 use larder_store::memory::MemoryChunks;
 use larder_store::{Catalog, ChunkStore, Durability, Op};
@@ -339,6 +340,20 @@ fn a_recovered_file_is_listed_until_it_is_moved_back() {
         replace: Replace::Posix,
     });
     assert!(listed().is_empty());
+}
+
+#[test]
+fn restoring_a_lost_folder_says_that_the_server_lacks_it() {
+    let world = World::new();
+    world.server.create(ROOT, "lost", NodeKind::Folder);
+    world.begin_restore();
+    world.server.remove(ROOT, "lost");
+    world.server.purge(usize::MAX);
+    let deps = &world.device.deps;
+    catch_up(deps).expect("the device catches up");
+    let path = DrivePath::from(vec![name("lost")]);
+    let restored = deps.drive.history().restore(&deps.actor, &path, RestorePoint::Latest, None);
+    assert_eq!(restored.expect_err("it is gone").message(), "the server no longer has the folder /lost");
 }
 
 #[test]
