@@ -2,7 +2,7 @@
 //! `control::status`.
 
 use crate::context::CliContext;
-use crate::output::{Fields, count, number, size};
+use crate::output::{Fields, count, size};
 use crate::{escape, progress, target};
 use clap::Args;
 use larder_core::Result;
@@ -114,8 +114,8 @@ pub fn add_changes(fields: &mut Fields, unsent: &UnsentChanges, verbose: bool) {
         fields.add("Conflicts", description);
     }
     if *recovered > 0 {
-        let description = "moved to a folder at the top of the drive: list them with `larder conflicts`";
-        let description = format!("{} {description}", number(*recovered));
+        let items = count(*recovered, "item");
+        let description = format!("{items} since startup: list unresolved ones with `larder conflicts`");
         fields.add("Recovered", description);
     }
     if verbose {

@@ -142,7 +142,8 @@ fn check_takeover(
     let last_upload = primary.last_upload.map(|at| time::to_local(&time::rfc3339(at)));
     let last_upload = last_upload.map(|at| format!(" (last upload: {at})")).unwrap_or_default();
     let consequence = format!(
-        "restoring ends the backups of the server on {host}{last_upload}, and reverts newer edits in mounts"
+        "restoring ends the backups of the server on {host}{last_upload}, and reverts newer edits in mounts \
+         after saving them to a separate folder"
     );
     if confirm(&format!("To only test the backup, use `--at 0s` instead: {consequence}. Take over? [y/N] "))?
     {

@@ -22,7 +22,7 @@ pub struct ConflictResponse {
     pub path: String,
     /// Path of the conflict copy.
     pub copy: String,
-    /// What the conflict is about: `content`, `name` or `folder`.
+    /// What the conflict is about: `content` or `name`, or `recovered` for an item in the recovery folder.
     pub over: String,
     /// When the conflict was detected.
     pub at: String,
@@ -34,8 +34,7 @@ pub struct ConflictResponse {
 impl ConflictResponse {
     fn from_paths(paths: &ConflictPaths, kept: Option<Keep>) -> Self {
         let (path, subject) = match (&paths.conflict.old, paths.conflict.subject) {
-            // The folder was deleted on the server, so the file is now in a top-level recovery folder.
-            (Some(old), _) => (old.clone(), "folder"),
+            (Some(old), _) => (old.clone(), "recovered"),
             (None, ConflictSubject::Content) => (paths.theirs.to_string(), "content"),
             (None, ConflictSubject::Name) => (paths.theirs.to_string(), "name"),
         };

@@ -94,6 +94,8 @@ fn device_follows_a_restored_server() {
     );
     assert_eq!(device.names(), [&recovered, "changes", "goes", "made", "new"]);
     assert_eq!(world.get(&format!("{recovered}/changes").replace(' ', "%20")), b"lost 19");
+    let listed = device.env.json(&["conflicts", &path_string(device.env.mount_point())], 30);
+    assert_eq!((&listed[0]["path"], &listed[0]["over"]), (&"/changes".into(), &"recovered".into()));
     world.shut_down(vec![device]);
 }
 
