@@ -55,6 +55,7 @@ test("a scrub finds damaged files, and the warning clears once they are uploaded
   await page.getByRole("heading", { name: "1 issue needs attention" }).waitFor({ timeout: 60_000 });
   await page.getByText("2 files damaged").waitFor();
   await page.getByText("home/Plan.pdf").waitFor();
+  assert.match(await page.locator("button:focus").innerText(), /^Check/, "the button keeps the focus");
   await assertAccessible(page);
   const { warnings, last_scrub } = await read("/api/server/status");
   assert.deepEqual(warnings, ["damaged_files"]);

@@ -44,14 +44,15 @@ export function Health() {
 
   const startScrub = () =>
     attempt(async () => {
+      if (isBusy()) return;
       const { timeZone } = Intl.DateTimeFormat().resolvedOptions();
-      const monthly = {
+      const body = {
+        task: "scrub",
         schedule_type: "monthly",
         day_of_month: 1,
         time_of_day: "03:00",
         time_zone: timeZone,
       } as const;
-      const body = { task: "scrub", ...monthly } as const;
       const { id } = health.latest!.schedule ?? (await api.post("/api/schedules", { body }));
       await api.post("/api/schedules/{id}/runs", { params: { id } });
       setPreviousRun(lastRun());
@@ -73,7 +74,8 @@ export function Health() {
                       {(next) => <>{texts().next(formatDate(next()))}</>}
                     </Show>
                   </small>
-                  <button class="btn" disabled={isBusy()} onClick={startScrub}>
+                  {/* A disabled button would lose the focus, and leave no way to scroll by keyboard. */}
+                  <button class="btn" aria-disabled={isBusy()} onClick={startScrub}>
                     {isBusy() ? texts().running : health.latest!.schedule ? texts().now : texts().begin}
                   </button>
                 </li>
